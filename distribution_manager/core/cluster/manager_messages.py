@@ -161,7 +161,7 @@ class Verdict(enum.IntEnum):
 class Reply(Value, frozen=True, tag=5):
     """``usable_ms``: for how long after the Forward a receive's result may go to the client. None: no limit.
 
-    ``may_find_more``: see Request.
+    ``may_find_more`` and ``result_bytes``: see Request.
     """
 
     request: int
@@ -172,6 +172,7 @@ class Reply(Value, frozen=True, tag=5):
     owner: ManagerProcess | None = None
     usable_ms: int | None = None
     may_find_more: bool = False
+    result_bytes: int = 0
 
 
 class Withdraw(Value, frozen=True, tag=7):

@@ -5,6 +5,7 @@ The choice affects speed, never safety.
 
 from __future__ import annotations
 
+from distribution_manager.core.cluster.manager_messages import Reply
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import DELEGATED_ROUND_TRIP_MS_MIN, FORWARD_HOPS_MAX
 from distribution_manager.core.routing.request import Request
@@ -13,6 +14,7 @@ from shadowq.protocol.commands import ChangeVisibility, Delete, Receive, Report,
 
 AVOIDED_MS = 2_000
 """A node that has not delivered in time gets no receives for so long."""
+DELIVERY_MS_MIN, DELIVERY_MS_MAX, DELIVERY_BYTES_PER_MS = 50, 1_000, 128
 _DELEGATED = (Send, Receive, Delete, ChangeVisibility, Report)
 
 
@@ -34,3 +36,14 @@ def nearby_replica(env: Environment, request: Request, avoided_until_ms: dict[st
             )
             return "" if is_avoided else replica.node
     return ""
+
+
+def delivery_timeout_ms(reply: Reply) -> int:
+    """How long after the owner's reply the nearby replica may deliver, before the receive is repeated.
+
+    It is mostly late because its link is congested, and a repetition sends the bodies over that link again.
+    """
+    timeout_ms = min(reply.result_bytes // DELIVERY_BYTES_PER_MS, DELIVERY_MS_MAX)
+    if reply.usable_ms is not None:
+        timeout_ms = min(timeout_ms, reply.usable_ms // 4)
+    return max(DELIVERY_MS_MIN, timeout_ms)

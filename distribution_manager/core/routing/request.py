@@ -61,6 +61,8 @@ class Request(msgspec.Struct, eq=False):
     """The node beside the client's manager, which may answer before the owner: see shard/delegations.py."""
     is_delegated: bool = False
     """The owner has told that node to do so."""
+    result_bytes: int = 0
+    """Of the messages that such a receive has taken."""
 
     @property
     def arrived_ms(self) -> int:

@@ -29,7 +29,7 @@ from distribution_manager.core.overload.operation_costs import held_bytes, size_
 from distribution_manager.core.overload.waiting_limits import COUNTED_BYTES_MIN, WaitingBytes
 from distribution_manager.core.queue_config.shard_layout import further_shards
 from distribution_manager.core.routing.flow_control import FlowControl, PacedRequest
-from distribution_manager.core.routing.nearby_replica import AVOIDED_MS, nearby_replica
+from distribution_manager.core.routing.nearby_replica import AVOIDED_MS, delivery_timeout_ms, nearby_replica
 from distribution_manager.core.routing.paced_retries import PacedRetries
 from distribution_manager.core.routing.request import Request
 from shadowq.protocol import versions
@@ -327,7 +327,17 @@ class Router:
             self._env.directory.refute_hint(request.shard, self._env.me)
         epoch, owner = self._env.directory.epoch_and_owner(request.shard)
         usable_ms = None if request.visible_ms == inf else int(request.visible_ms) - request.arrived_ms
-        answer = Reply(request.number, verdict, result, summary, epoch, owner, usable_ms, request.may_find_more)
+        answer = Reply(
+            request.number,
+            verdict,
+            result,
+            summary,
+            epoch,
+            owner,
+            usable_ms,
+            request.may_find_more,
+            request.result_bytes,
+        )
         self._env.reply(request.connection, answer)
 
     # --- routing ---------------------------------------------------------------------------------------------------
@@ -433,8 +443,7 @@ class Router:
         if message.verdict is not Verdict.DELEGATED:
             request.finish(message.verdict, message.result, message.summary)
         elif type(request) is _ClientRequest and not request.is_answered:
-            # a repetition costs two round trips, so the nearby replica gets a little longer
-            self._env.later(REROUTE_INTERVAL_MS, lambda: self._missed(request))
+            self._env.later(delivery_timeout_ms(message), lambda: self._missed(request))
         else:
             request.finish(_DONE)
 

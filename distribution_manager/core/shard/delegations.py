@@ -1,17 +1,24 @@
 """Lets the replica beside a client's manager complete the commit of its operation: docs/design/delegated-commits.md.
 
 Model: a request that names such a replica waits here until that replica's vote is all that its entry lacks.
+A receive with a large result also waits for a replica that is a little behind: its link should carry the bodies once.
 Invariant: ``Replication.delegated_seq`` covers every entry that a replica may commit before the owner does.
 """
 
 from __future__ import annotations
 
+from bisect import insort
 from collections import deque
+from operator import itemgetter
 
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.shard.replication_and_commit import Replication
+from shadowq.protocol.limits import KIB, MIB
 from shadowq.protocol.node_messages import Delegate, Delegated
+
+LATE_RESULT_BYTES_MIN = 64 * KIB
+LAG_BYTES_MAX = 4 * MIB
 
 
 class Delegations:
@@ -24,19 +31,37 @@ class Delegations:
     def add(self, seq: int, request: Request) -> None:
         self.waiting.setdefault(request.nearby, deque()).append((seq, request))
 
+    def add_late(self, seq: int, request: Request, env: Environment, replication: Replication) -> None:
+        """The entry is committed, and the result is known. Sets ``is_delegated`` if the replica is to deliver it."""
+        if request.result_bytes >= LATE_RESULT_BYTES_MIN and _is_close(request.nearby, replication):
+            request.is_delegated = True
+            insort(self.waiting.setdefault(request.nearby, deque()), (seq, request), key=itemgetter(0))
+            self.send(env, replication)
+
     def send(self, env: Environment, replication: Replication) -> None:
         """Call it after each vote. What is committed, and cannot be delegated, is left to the owner."""
         for node, waiting in list(self.waiting.items()):
             through_seq, last_seq, operations = replication.committed_with(node), 0, []
+            late: list[tuple[int, Request]] = []
             while waiting and waiting[0][0] <= max(through_seq, replication.commit_seq):
                 seq, request = waiting.popleft()
-                if seq <= through_seq and not request.finished:
+                if seq > through_seq:
+                    if request.is_delegated:
+                        late.append((seq, request))
+                elif request.is_delegated or not request.finished:
                     request.is_delegated, last_seq = True, seq
                     arrived_ms = request.arrived_ms + replication.clock_offset_ms
                     operations.append(Delegated(request.session, request.counter, seq, arrived_ms))
+            if late and through_seq:
+                now_ms = env.now.monotonic_ms
+                waiting.extendleft(one for one in reversed(late) if now_ms < one[1].expires_ms)
             if operations:
                 replication.delegated_seq = max(replication.delegated_seq, last_seq)
                 incarnation = replication.followers[node].incarnation
                 env.send(node, Delegate(replication.shard, replication.token, incarnation, last_seq, operations))
             if not waiting:
                 del self.waiting[node]
+
+
+def _is_close(node: str, replication: Replication) -> bool:
+    return replication.committed_with(node) > 0 and replication.unsent_bytes(node) <= LAG_BYTES_MAX

@@ -124,7 +124,14 @@ class Leader:
         self._receives = WaitingReceives()
         self._watchers: Watchers | None = None
         self._read_index = ReadIndex(env)
-        self._results = Results(env, self.replication, self.record.primary, self._sequencer.add, fifo=metadata.fifo)
+        self._results = Results(
+            env,
+            self.replication,
+            self.record.primary,
+            self._sequencer.add,
+            fifo=metadata.fifo,
+            delegations=self._sequencer.delegations,
+        )
         self.membership = Membership(
             env, self.replication, self._sequencer, takeover.record, takeover.revision, predecessor=takeover.predecessor
         )

@@ -444,6 +444,11 @@ class Replication:
         follower = self.followers.get(node)
         return follower is not None and follower.state is _STREAMING
 
+    def unsent_bytes(self, node: str) -> int:
+        """Of committed entries, by the window's mean size."""
+        entries = self.commit_seq + 1 - self.followers[node].next_seq
+        return max(0, entries) * self.window_bytes // max(1, len(self.window))
+
     def is_held(self, node: str) -> bool:
         return self.keeps_up(node) and not self._is_current(self.followers[node])
 

@@ -24,8 +24,9 @@ from distribution_manager.core.limits import (
 from distribution_manager.core.routing.request import Request, if_it_names_shards
 from distribution_manager.core.shard import change_reasons
 from distribution_manager.core.shard.dead_letter_wait import DeadLetterWait
+from distribution_manager.core.shard.delegations import Delegations
 from distribution_manager.core.shard.replication_and_commit import Replication
-from shadowq.protocol.commands import Accept, Act, Batch, Command, Repair, Result, Summary
+from shadowq.protocol.commands import Accept, Act, Batch, Command, Repair, Result, Summary, weight_bytes
 from shadowq.protocol.damage import STAND_IN_SENDERS, has_stand_in, is_lost
 from shadowq.protocol.node_messages import Answered, AnswerState, Applied, Ask
 
@@ -40,11 +41,19 @@ class Awaited(msgspec.Struct, gc=False):
 
 class Results:
     def __init__(
-        self, env: Environment, replication: Replication, primary: str, add: Callable[[Command], None], *, fifo: bool
+        self,
+        env: Environment,
+        replication: Replication,
+        primary: str,
+        add: Callable[[Command], None],
+        *,
+        fifo: bool,
+        delegations: Delegations,
     ) -> None:
         """``add`` puts a command of the owner's own into the log."""
         self._add = add
         self._fifo = fifo
+        self._delegations = delegations
         self.primary = primary
         self._env = env
         self._replication = replication
@@ -108,6 +117,10 @@ class Results:
                 continue
             for index, request in item.requests:
                 result = results.get((item.seq, index))
+                if request.nearby and type(result) is Batch and not has_stand_in(result):
+                    request.result_bytes = weight_bytes([one.content for one in result.messages])
+                    if not request.is_delegated and item.seq not in with_dead_letters:
+                        self._delegations.add_late(item.seq, request, self._env, self._replication)
                 if item.seq in with_dead_letters and not (isinstance(result, Batch) and has_stand_in(result)):
                     request.is_delegated = False  # the nearby replica leaves these answers to us
                 if dead_letters and (item.seq, index) in dead_letters:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from distribution_manager.core.cluster.manager_messages import Reply, Verdict
 from shadowq.protocol.commands import ChangeVisibility, Content, Delete, Receive, Send, decode_entry
 from shadowq.protocol.limits import OPERATION_HOLD_MS
-from shadowq.protocol.node_messages import Append, Appended, Completed, Delegate, Token
+from shadowq.protocol.node_messages import Append, Appended, Completed, Delegate, Pong, Token
 from shadowq.protocol.versions import DELEGATED_COMMITS
 from tests.cluster.cluster import SHARD
 from tests.cluster.virtual_cluster import World
@@ -200,6 +200,36 @@ def test_a_replica_that_has_missed_a_delivery_delays_no_further_ones():
     world.loses = lambda source, target, message: isinstance(message, Completed)
     assert bodies(world.ask(Receive(1), manager="m2")) == ["x"]
     assert bodies(world.ask(Receive(1), manager="m2", within_ms=TRIP_MS + ONE_TRIP_MS)) == ["y"]
+
+
+@pytest.mark.parametrize(("late_ms", "crossings"), [(400, 0), (2_000, 1)])
+def test_a_large_body_crosses_a_congested_link_again_only_if_its_replica_is_very_late(late_ms, crossings):
+    world = distant()
+    world.ask(Send([Content("x" * 250_000)]))
+    world.delays["m1", "b"] = late_ms
+    assert len(bodies(world.ask(Receive(1), manager="m2", within_ms=1_700))) == 1
+    assert sum(bool(reply.result) for reply in sent(world, Reply)) == crossings
+
+
+@pytest.mark.parametrize(("size", "behind", "crossings"), [(250_000, 4, 0), (250_000, 52, 1), (100, 4, 1)])
+def test_a_replica_that_waits_for_credit_delivers_large_bodies_unless_it_is_far_behind(size, behind, crossings):
+    world = distant()
+    world.ask(Send([Content("x" * size)]))
+    for _ in range(60):
+        world.submit(Send([Content("y" * 250_000)]))
+    world.run(5_000)
+    world.loses = lambda source, target, message: (source, target) == ("b", "m1") and isinstance(message, Pong)
+    while not world.managers["m1"].leader(SHARD).replication.is_held("b"):
+        world.ask(Send([Content("y" * 1_000_000)]))
+    for _ in range(behind):
+        world.submit(Send([Content("y" * 250_000)]))
+    world.run(4 * TRIP_MS)
+    answers = world.submit(Receive(1), manager="m2")
+    world.run(3 * TRIP_MS)
+    world.loses = lambda *_: False
+    world.run(2_000)
+    assert list(map(bodies, answers)) == [["x" * size]]
+    assert sum(bool(reply.result) for reply in sent(world, Reply)) == crossings
 
 
 def test_sends_to_a_blocked_group_do_not_each_wake_a_consumer():

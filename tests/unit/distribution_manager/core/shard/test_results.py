@@ -6,6 +6,7 @@ from typing import Any
 
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.routing.request import Request
+from distribution_manager.core.shard.delegations import Delegations
 from distribution_manager.core.shard.replication_and_commit import Replication
 from distribution_manager.core.shard.results import Results
 from shadowq.now import Now
@@ -71,7 +72,7 @@ def test_results_that_nobody_waits_for_are_not_asked_for() -> None:
 
     request = Unrouted(SHARD, 1, 1, 0, Receive(1), Now(0, 0), 1, expires_ms=1, wait_until_ms=0, hops=0, region="a")
     replication = Replication(SHARD, Token(1, 1), env, LOG_START, [])
-    results = Results(env, replication, "a", [].append, fifo=False)
+    results = Results(env, replication, "a", [].append, fifo=False, delegations=Delegations())
     results.wait_for(1, [(0, request)])
     request.finish(Verdict.EXPIRED)
     summary = Summary(9, 0, 0, 0, 0, 0, 0, 0, sealed=False)
