@@ -5,7 +5,8 @@
 ``COMMIT`` is the last release by default. Its cluster and this checkout's run side by side. In each round, one after
 the other does the work: first with one call in flight, then with 64. So other load on the machine affects both alike.
 The results are the medians of all rounds, and of the ratios within a round. ``--work``: cycles, or only
-sends. With ``--trace-percent``, this checkout runs with tracing on, and without a limit on traces.
+sends: single, in batches of ten, or of 64 KB.
+With ``--trace-percent``, this checkout runs with tracing on, and without a limit on traces.
 """
 
 from __future__ import annotations
@@ -34,6 +35,8 @@ IN_FLIGHT = (1, 64)
 SINGLE_SHARE = 4
 """With one call in flight there are fewer calls, by this factor, because they take longer."""
 BODY = "x" * 512
+LARGE_BODY = "x" * 64_000
+ENTRIES = [{"Id": str(number), "MessageBody": BODY} for number in range(10)]
 
 
 class TreeCommands(Commands):
@@ -58,7 +61,20 @@ async def send(client: SqsClient, url: str) -> None:
     await client.send(url, BODY)
 
 
-WORKS: dict[str, Callable[[SqsClient, str], Awaitable[None]]] = {"cycles": life, "sends": send}
+async def batch(client: SqsClient, url: str) -> None:
+    await client.call("SendMessageBatch", {"QueueUrl": url, "Entries": ENTRIES})
+
+
+async def large(client: SqsClient, url: str) -> None:
+    await client.send(url, LARGE_BODY)
+
+
+WORKS: dict[str, Callable[[SqsClient, str], Awaitable[None]]] = {
+    "cycles": life,
+    "sends": send,
+    "batches": batch,
+    "large": large,
+}
 
 
 async def prepare(client: SqsClient, region: str, work: str, queues: int) -> Callable[[], Awaitable[None]]:
