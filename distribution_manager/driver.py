@@ -134,6 +134,7 @@ class ManagerDriver:
         self._after_answers: list[Callable[[], None]] | None = None
         """None unless answers are being given out."""
         self._alarm: asyncio.TimerHandle | None = None
+        self._timers_seen = 0
         self._alarm_s = 0.0
         """As it was asked for: the loop rounds a timer's own time."""
         self._tasks = BackgroundTasks(log, "a task of the driver failed")
@@ -240,11 +241,11 @@ class ManagerDriver:
 
     def enter(self) -> None:
         """To be called before each call of the core: sets its time, and schedules the flush that ends the turn."""
-        now = self.now()
+        now = self._clock.now()
         if not self._in_turn:
             self._in_turn, self._turn_began_ms = True, now.monotonic_ms
             self._loop.call_soon(self._end_round, 1)
-        self.core.turn(now)
+        self.core.env.now = now
 
     def at_end_of_turn(self, step: Callable[[], None]) -> None:
         """What the step submits still belongs to this turn."""
@@ -269,7 +270,7 @@ class ManagerDriver:
 
     def _end_round(self, calls_before: int) -> None:
         """Ends the turn, unless its calls can expect more to join them."""
-        now, calls = self.now(), self._calls
+        now, calls = self._clock.now(), self._calls
         is_wide = len(self._last_steps) >= TURN_STEPS_MAX or self._has_next_round
         if is_wide or not 0 < calls < TURN_CALLS_MAX or now.monotonic_ms - self._turn_began_ms >= TURN_MS_MAX:
             self._flush(now)
@@ -289,7 +290,7 @@ class ManagerDriver:
         self._loop.call_soon(self._end_round, self._calls)
 
     def _hurry_answers(self, first: int) -> None:
-        if self.core.cpu_scheduler.hurries and 0 < len(self._answers) - first <= QUIET_ANSWERS_MAX:
+        if 0 < len(self._answers) - first <= QUIET_ANSWERS_MAX:
             self._give_answers(first)
 
     def _give_answers(self, first: int = 0) -> None:
@@ -308,17 +309,20 @@ class ManagerDriver:
 
     def _flush(self, now: Now, *, ends_turn: bool = True) -> None:
         try:
-            self.core.turn(now)
-            self._run_last_steps()
+            self.core.env.now = now
+            if self._last_steps:
+                self._run_last_steps()
             if ends_turn:
                 self._in_turn, self._calls = False, 0
             if now.monotonic_ms - self._turn_began_ms >= SLOW_TURN_MS:
                 self.core.cpu_scheduler.count_slow_turn(now.monotonic_ms)
             if not self._has_next_round:
-                self.core.cpu_scheduler.next_round(now.monotonic_ms)
+                self.core.cpu_scheduler.end_turn(now.monotonic_ms)
             self.core.flush()
-            self._carry_out(self.core.take_work())
-            self._set_alarm()
+            if self.core.env.work.has_any():
+                self._carry_out(self.core.take_work())
+            if self._alarm is None or self.core.env.timers.count != self._timers_seen:
+                self._set_alarm()
         except Exception:
             log.exception("an event-loop iteration of the core failed, and its output is lost")
             self.on_fatal()
@@ -349,7 +353,7 @@ class ManagerDriver:
             self.on_event(event)
 
     def _set_alarm(self) -> None:
-        due_ms = self.core.next_alarm_ms()
+        due_ms, self._timers_seen = self.core.next_alarm_ms(), self.core.env.timers.count
         if due_ms is None:
             return
         due_s = self._clock.timer_s(due_ms)
@@ -493,9 +497,8 @@ class ManagerDriver:
         self.enter()
         earlier = len(self._answers)
         self.core.node_messages(node, messages)
-        self._hurry_answers(earlier)
-        if {Inspected, Welcome}.isdisjoint(map(type, messages)):
-            return
+        if self.core.cpu_scheduler.hurries:
+            self._hurry_answers(earlier)
         for message in messages:
             if type(message) is Inspected:
                 self.on_inspected(node, message)
@@ -514,7 +517,8 @@ class ManagerDriver:
         self.enter()
         earlier = len(self._answers)
         self.core.manager_messages(manager, messages)
-        self._hurry_answers(earlier)
+        if self.core.cpu_scheduler.hurries:
+            self._hurry_answers(earlier)
 
     def _manager_asks(self, connection: int, messages: list[ManagerMessage]) -> None:
         self.enter()

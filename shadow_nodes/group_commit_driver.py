@@ -226,8 +226,9 @@ class NodeDriver:
             self.guard(self._begin_batch)
 
     def _begin_batch(self) -> None:
-        for pull in {pull.shard: pull for pull in self.core.copies.take_pulls()}.values():
-            self._on_pull(pull)
+        if pulls := self.core.copies.take_pulls():
+            for pull in {pull.shard: pull for pull in pulls}.values():
+                self._on_pull(pull)
         if self._reclaim_is_due:
             self._reclaim_space()
         elif self._steps and not self._batch_is_next:
@@ -343,8 +344,8 @@ class NodeDriver:
             self.core.out_of_room = False
             self.wake()
         self._idle_from_s = self._loop.time() + IDLE_SECONDS
-        self._metrics.written(batch.writes, seconds, inline=inline)
         self._send(batch.sends)
+        self._metrics.written(batch.writes, seconds, inline=inline)
         former = self.core.written(batch)
         if former is not None:
             _log_set_back(former)

@@ -64,8 +64,8 @@ class NodeMetrics(Collector):
         self._counters[name] = help_text, read
 
     def written(self, writes: list[ShardWrite], seconds: float, *, inline: bool) -> None:
-        self._write_seconds.observe(seconds)
-        self._batch_shards.observe(len(writes))
+        self._write_seconds.observe_one(seconds)
+        self._batch_shards.observe_one(len(writes))
         if inline:
             self.batches_inline += 1
         else:

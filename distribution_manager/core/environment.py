@@ -69,6 +69,10 @@ class Work:
         self.events: list[Event] = []
         """For the log."""
 
+    def has_any(self) -> bool:
+        has_messages = self.to_nodes or self.to_managers or self.replies
+        return bool(has_messages or self.silent_nodes or self.transactions or self.events)
+
 
 class Environment:
     """``me``: this process. ``links``: nodes and managers that are linked now. ``directory``: what etcd says.

@@ -383,7 +383,7 @@ class ManagerCore:
         if link is None:
             self._from_unused_link(node, messages)
             return
-        if not messages or not UNASKED.issuperset(map(type, messages)):
+        if not messages or type(messages[0]) is Appended or not UNASKED.issuperset(map(type, messages)):
             link.heard_ms = env.now.monotonic_ms
         owners = self.ownership.owners
         for message in messages:

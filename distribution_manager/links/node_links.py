@@ -23,7 +23,7 @@ from shadowq.protocol.versions import check_peer
 
 def in_frames(messages: list[ToNode]) -> list[list[ToNode]]:
     """Entries after a Ping begin a new frame. A node reads whole frames, so credit would otherwise return in lumps."""
-    if len(messages) == 1 or Ping not in map(type, messages):
+    if Ping not in map(type, messages):
         return [messages]
     frames: list[list[ToNode]] = [[messages[0]]]
     for before, message in pairwise(messages):
@@ -40,6 +40,8 @@ class NodeLinks(Dialler[ToNode, ToManager, Hello, Welcome]):
     _decode = staticmethod(decode_to_manager)
 
     def send(self, peer: str, messages: list[ToNode]) -> bool:
+        if len(messages) == 1:
+            return Dialler.send(self, peer, messages)
         is_up = False
         for frame in in_frames(messages):
             is_up = Dialler.send(self, peer, frame)

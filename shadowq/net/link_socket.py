@@ -115,6 +115,12 @@ class LinkSocket(asyncio.Protocol):
         self._heard_s, self._pinged = self._loop.time(), False
         if not self._unread:
             self._progress_s = self._heard_s
+            if (start := _content_start(data)) and not self._reading.done():
+                try:
+                    self._on_frame(data[start:])
+                except Exception as error:
+                    self._fail(error)
+                return
         self._unread += data
         if self._reading.done():
             self.transport.pause_reading()
@@ -140,9 +146,12 @@ class LinkSocket(asyncio.Protocol):
                 elif kind == _CLOSE:
                     self._end(f"{frame[2:].decode(errors='replace') or 'closed'} ({int.from_bytes(frame[:2])})")
         except Exception as error:
-            if self._reading.done():
-                raise
-            self._reading.set_exception(error)
+            self._fail(error)
+
+    def _fail(self, error: Exception) -> None:
+        if self._reading.done():
+            raise error
+        self._reading.set_exception(error)
 
     def _end(self, reason: str) -> None:
         self.ended = self.ended or reason
@@ -167,6 +176,22 @@ def _set_congestion_control(transport: asyncio.Transport) -> None:
     if connection is not None and option is not None:
         with suppress(OSError):
             connection.setsockopt(sockets.IPPROTO_TCP, option, CONGESTION_CONTROL)
+
+
+def _content_start(data: bytes) -> int:
+    """Mostly a read is one whole frame below 64 KiB, which needs no buffer. 0: this one needs ``take_frame``."""
+    if len(data) < _MEDIUM.size or data[0] != _BINARY:
+        return 0
+    start, size = 2, data[1] & ~_MASKED
+    if size == _TWO_BYTES:
+        start, size = 4, data[2] << 8 | data[3]
+    elif size == _EIGHT_BYTES:
+        return 0
+    if data[1] & _MASKED:
+        start += 4
+        if data[start - 4 : start] != _ZERO_MASK:
+            return 0
+    return start if len(data) == start + size else 0
 
 
 def take_frame(data: bytearray) -> tuple[int, bytes] | None:

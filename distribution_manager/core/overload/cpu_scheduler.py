@@ -50,7 +50,7 @@ HEAVY_BACKLOG_BYTES = 64 * MIB
 """Large calls make long rounds even if they wait for a path, and none waits here. Small ones then count as quiet."""
 QUIET_REMEMBERED_MS = 10_000
 SLOW_TURN_MS, SLOW_REMEMBERED_MS = 12, 250
-ROUND_MS_MAX = 100
+ROUND_MS_MIN, ROUND_MS_MAX = 0.1, 100
 """A longer round is a stall."""
 SMOOTHING = 0.1
 
@@ -140,6 +140,15 @@ class CpuScheduler:
         if ticket.waiter is not None:
             self.queue.remove(ticket.waiter)
             self._release(ticket.waiter)
+
+    def end_turn(self, now_ms: int) -> None:
+        """As ``next_round``, while no call waits. Mostly there is nothing to decide."""
+        shedding = self._shedding
+        is_calm = not (self.hurries or self._refused_cost or self._yields or shedding.waiting_bytes.total)
+        if is_calm and now_ms >= self._slow_until_ms and shedding.round_ms < ROUND_MS_MIN:
+            self.left = ROUND_COST
+        else:
+            self.next_round(now_ms)
 
     def next_round(self, now_ms: int) -> int:
         """Returns when the next one is due, if calls still wait."""

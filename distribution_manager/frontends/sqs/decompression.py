@@ -30,7 +30,7 @@ class Inflater:
 
     def body_of(self, request: HttpRequest) -> bytes:
         """As ``decompressed``. Needs a running loop."""
-        if not request.body.startswith(_GZIP_MAGIC):
+        if "content-encoding" not in request.headers or not request.body.startswith(_GZIP_MAGIC):
             return request.body
         bytes_max = self._bytes_max
         if self._round_bytes >= ROUND_BYTES_MAX:
