@@ -27,6 +27,7 @@ from benchmarks.measuring import by_kind, cpu_seconds, python_build, run_concurr
 from benchmarks.queues import each
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
+from shadowq_tools.local_cluster.distances import Distances
 from shadowq_tools.local_cluster.state import ClusterState, Member
 from tests.otlp_receiver import receiving
 from tests.releases import load_releases, python_of, unpack
@@ -48,7 +49,7 @@ class TreeCommands(Commands):
 
     def command(self, state: ClusterState, member: Member, data_dir: Path) -> list[str]:
         command = super().command(state, member, data_dir)
-        return command if member.kind == "etcd" else [*python_of(self._tree), *command[1:]]
+        return [*python_of(self._tree), *command[1:]] if member.kind in ("manager", "node") else command
 
 
 async def life(client: SqsClient, url: str) -> None:
@@ -98,6 +99,7 @@ async def run(
     now: Commands,
     in_flight: Sequence[int],
     queues: int,
+    distances: Distances | None = None,
 ) -> str:
     """Returns the table of results."""
     unpack(commit, folder / "tree")
@@ -106,7 +108,7 @@ async def run(
     async with AsyncExitStack() as stack:
         measured: dict[str, tuple[LocalCluster, Callable[[], Awaitable[None]]]] = {}
         for name, command in commands.items():
-            cluster = stack.enter_context(LocalCluster(folder / name, port=0, commands=command))
+            cluster = stack.enter_context(LocalCluster(folder / name, port=0, commands=command, distances=distances))
             endpoint = next(iter(cluster.endpoints.values()))
             client = await stack.enter_async_context(SqsClient(endpoint, max(in_flight)))
             measured[name] = cluster, await prepare(client, cluster.regions[0], work, queues)
@@ -159,6 +161,7 @@ def main() -> None:
     parser.add_argument("--calls", type=int, default=256, help="per round, with 64 in flight")
     parser.add_argument("--in-flight", type=int, nargs="+", default=IN_FLIGHT, metavar="CALLS", help="default: 1 64")
     parser.add_argument("--queues", type=int, default=1, help="calls go to them in turn (default: 1)")
+    parser.add_argument("--round-trip-ms", type=int, default=0, help="between regions (default: 0)")
     parser.add_argument("--trace-percent", type=float, help="default: tracing is off")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="shadowq-releases-") as folder, receiving() as receiver:
@@ -166,7 +169,9 @@ def main() -> None:
         if options.trace_percent is not None:
             now = Commands([f"--trace-percent={options.trace_percent}", "--traces-per-second=0"], receiver.url)
         what = options.commit, options.work, options.rounds, options.calls
-        print(uvloop.run(run(*what, Path(folder), now=now, in_flight=options.in_flight, queues=options.queues)))
+        distances = Distances(options.round_trip_ms) if options.round_trip_ms else None
+        how = {"in_flight": options.in_flight, "queues": options.queues, "distances": distances}
+        print(uvloop.run(run(*what, Path(folder), now=now, **how)))
 
 
 if __name__ == "__main__":

@@ -51,6 +51,7 @@ def parse() -> argparse.Namespace:
     add("--link-mbit", type=positive, default=100.0, help="Mbit/s of a scarce link (default: 100)")
     add("--disk-mb", type=positive, default=10.0, help="MB/s of a scarce disk (default: 10)")
     add("--cpu-share", type=positive, default=0.25, help="cores of a scarce manager; 1: no limit (default: 0.25)")
+    add("--batch", type=int, default=10, help="messages per send to a scarce manager (default: 10)")
     add("--keep", type=Path, metavar="DIR", help="keep the logs, the data and every call there")
     add("--or-skip", action="store_true", help="succeed if this machine cannot run the benchmark, as without root")
     options = parser.parse_args()

@@ -46,7 +46,7 @@ def link(bed: Testbed, home: str = HOME) -> Load:
 
 
 def manager(bed: Testbed) -> Load:
-    load = replace(bed.start(), batch=BATCH)
+    load = replace(bed.start(), batch=bed.settings.batch)
     for region in REGIONS if bed.settings.cpu_share < 1 else ():
         bed.limits.enter_context(slow_cpu(bed.processes.pid(region, "manager"), bed.settings.cpu_share))
     return replace(load, per_s=bed.peak_per_s(load, 128, 512))

@@ -40,6 +40,7 @@ class Settings:
     clients: str | None
     queues: int | None
     body_bytes: int | None
+    batch: int
 
 
 class Counts(NamedTuple):
