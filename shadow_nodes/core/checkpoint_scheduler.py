@@ -27,6 +27,9 @@ from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.limits import CONTENT_BYTES_MAX
 from shadowq.protocol.node_messages import Load
 
+ALL_CHECKED_SHARDS_MAX = 2
+"""In a batch of more shards, not each is asked whether its checkpoint is due: that costs a third of a small entry."""
+
 
 class SpaceReclaimer:
     """``replicas``: all replicas of the node, which its core adds and removes."""
@@ -106,8 +109,9 @@ class SpaceReclaimer:
 
         One that is made only to free space waits until the store has reclaimed the space of the one before.
         """
+        are_many = len(self._pending.dirty) > ALL_CHECKED_SHARDS_MAX
         for shard, replica in self._pending.dirty.items():
-            if not replica.checkpoint_can_wait() and replica.checkpoint_due:
+            if not (are_many and replica.checkpoint_can_wait()) and replica.checkpoint_due:
                 self._checkpoints_due[shard] = replica
         if not (self._checkpoints_due or self._to_trim or self._to_show):
             return

@@ -246,7 +246,9 @@ class NodeCore:
             self._refuse(link, message)
             return
         self._pending.unwritten_bytes += size_bytes
-        room_bytes = max(SMALL_RESULTS_BYTES_MAX, self._results_room_bytes()) if message.want_results else 0
+        room_bytes = RESULTS_BYTES_MAX
+        if self._pending.results_room_bytes < room_bytes:
+            room_bytes = max(SMALL_RESULTS_BYTES_MAX, self._pending.results_room_bytes)
         results = EntryResults(room_bytes=room_bytes) if message.want_results else None
         before = replica.committed.seq
         answer = replica.append(message, now, results)

@@ -720,7 +720,6 @@ class Replica:
     def checkpoint_can_wait(self) -> bool:
         """Whether it only writes one small entry. Another entry or a commit notice will follow that.
 
-        ``checkpoint_due`` costs a third as much as such an entry.
         A small entry may move many bytes into the outbox, so that has to be written already.
         """
         entries = () if self._write is None else self._write.entries

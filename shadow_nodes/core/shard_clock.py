@@ -45,7 +45,7 @@ class ShardClock:
             if self._leeway_ms and self._promised is not None:
                 self._promised = self._promised[0] + min(max(step_ms, 0), self._leeway_ms), self._promised[1]
                 self._set_back_ms = self._leeway_ms = 0
-            self._set_back_ms = max(self._set_back_ms - step_ms, 0)
+            self._set_back_ms = self._set_back_ms - step_ms if self._set_back_ms > step_ms else 0
         self._heard = shard_ms, now.monotonic_ms
         if self._awaits_time:
             self.confirm(shard_ms, now)

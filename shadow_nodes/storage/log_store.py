@@ -62,6 +62,8 @@ from shadowq.protocol.node_messages import LOG_START, NO_TOKEN, Position, Token
 
 UNFOLDED_BYTES_MAX = 768 * KIB
 """Changes of rows that wait in memory. More are folded before the next write, which waits for that."""
+LONE_SHARD_FACTOR = 3
+"""Larger folds cost less per row. If only one shard is being written, they delay no other."""
 UNFOLDED_SHARDS_MAX = 2_000
 """The same for shards that have changed: a fold writes the record of each."""
 DEAD_BYTES_MAX = 128 * MIB
@@ -279,8 +281,7 @@ class LogStore:
             self._database.check_usable()
             self.start_writing()
             after = self._after(writes)
-            begins_anew = any(write.erase or write.install is not None for write in writes)
-            folds_at_once = begins_anew or any(write.has_late_rows for write in writes)
+            folds_at_once = _must_fold_at_once(writes)
             if folds_at_once or self.next_write_is_long:
                 self._fold()
             data = [entry.data for write in writes for entry in write.entries]
@@ -351,7 +352,7 @@ class LogStore:
                 shard = None if write.shard in after else self._shards.get(write.shard)
                 record = ReplicaRecord(write.shard) if shard is None else shard.record
                 places = LogPlaces(self._entries) if shard is None else shard.places
-                staged = self._database.staged_position(write.shard, write.install)
+                staged = None if write.install is None else self._database.staged_position(write.shard, write.install)
                 after[write.shard] = after_write(record, write, places.position_at, staged)
         except ValueError:
             self._database.fail(OSError("a write did not fit, so the store cannot be used any more"))
@@ -408,17 +409,18 @@ class LogStore:
     def _referring(self, shard: _Shard, changes: RowChanges, extras: Iterable[Place]) -> RowsByKind:
         """The rows to put. If a value is in the log, the row says where, and the value is not written again."""
         puts = by_kind(changes.puts)
+        places = shard.places.places_of(some.seq for some in changes.in_log if some.seq != IN_NO_ENTRY)
         for some in changes.in_log:
-            places = shard.places.entries(some.seq - 1, some.seq)  # none if the log lacks it
+            place = places.get(some.seq, NOWHERE)
             if some.values_from is not None:
-                data, place = next(((self._log.read(place), place) for _, place in places), (b"", NOWHERE))
+                data = self._log.read(place) if some.seq in places else b""
                 values = as_parts(some.values_from(data), data, data_place(place))
                 puts.setdefault(some.kind, {}).update(zip(some.keys, values, strict=True))
                 continue
             rows, (keys, values) = puts.setdefault(some.kind, {}), _long_ones(some.keys, some.values)
             if len(keys) < len(some.keys):
                 rows.update(zip(some.keys, some.values, strict=True))
-            for _, place in places if keys else ():
+            if keys and some.seq in places:
                 values = as_parts(values, self._log.read(place), data_place(place))
             if some.seq == IN_NO_ENTRY:
                 values = parts_at(values, extras)
@@ -427,7 +429,8 @@ class LogStore:
 
     @property
     def next_write_is_long(self) -> bool:
-        much = self._unfolded_bytes >= UNFOLDED_BYTES_MAX or len(self._unfolded) >= UNFOLDED_SHARDS_MAX
+        bytes_max = UNFOLDED_BYTES_MAX * (LONE_SHARD_FACTOR if len(self._unfolded) == 1 else 1)
+        much = self._unfolded_bytes >= bytes_max or len(self._unfolded) >= UNFOLDED_SHARDS_MAX
         return much or self._folded_segment != self._log.newest_segment
 
     def _fold(self) -> None:
@@ -757,6 +760,13 @@ def _in_no_entry(changes: RowChanges) -> list[bytes]:
 def _places_after(first: Place, entries: list[bytes], values: list[bytes]) -> Iterator[Place]:
     """Of values that follow the entries of a commit."""
     return accumulate(map(len, values), initial=data_place(reduce(place_after, map(len, entries), first)))
+
+
+def _must_fold_at_once(writes: list[ShardWrite]) -> bool:
+    for write in writes:
+        if write.erase or write.install is not None or (write.checkpoint is not None and write.has_late_rows):
+            return True
+    return False
 
 
 def _described(entries: list[LogEntry]) -> list[tuple[int, int, int, int]]:

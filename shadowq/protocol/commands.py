@@ -103,13 +103,22 @@ def weight_bytes(contents: list[Content]) -> int:
     size_bytes = 0
     for content in contents:
         size_bytes += len(content.body) + len(content.attributes) + len(content.trace_header)
-    return max(size_bytes, MESSAGE_WEIGHT_BYTES * len(contents))
+    least_bytes = MESSAGE_WEIGHT_BYTES * len(contents)
+    return size_bytes if size_bytes > least_bytes else least_bytes
 
 
 def memory_bytes(content: Content) -> int:
     """What it takes in memory, about. One character beyond ASCII can make Python take four bytes for each."""
     body = content.body
     return (len(body) if body.isascii() else 4 * len(body)) + len(content.attributes)
+
+
+def total_memory_bytes(contents: list[Content]) -> int:
+    """The sum of ``memory_bytes``, without a call for each."""
+    size_bytes = 0
+    for one in contents:
+        size_bytes += len(one.body) + len(one.attributes) if one.body.isascii() else memory_bytes(one)
+    return size_bytes
 
 
 class OutboxMessage(Value, frozen=True):

@@ -62,6 +62,10 @@ class Run:
     def place(self, seq: int) -> Place:
         return next(self.entries(seq, seq))[1]
 
+    def places_of(self, sorted_seqs: list[int]) -> list[Place]:
+        slots = self._read(first_seq := sorted_seqs[0], sorted_seqs[-1])
+        return [_SLOT.unpack_from(slots, (seq - first_seq) * _SLOT.size)[0] for seq in sorted_seqs]
+
     def position(self, seq: int) -> Position:
         return Position(self.epoch, seq, self.attempt)
 
@@ -218,6 +222,14 @@ class LogPlaces:
             if run.first_seq > up_to_seq:
                 break
             yield from run.entries(after_seq + 1, up_to_seq)
+
+    def places_of(self, seqs: Iterable[int]) -> dict[int, Place]:
+        """Of those that the log has. Each run is read once."""
+        wanted, found = sorted(seqs), dict[int, Place]()
+        for run in self._runs_from(wanted[0]) if wanted else ():
+            if some := wanted[bisect_left(wanted, run.first_seq) : bisect_left(wanted, run.end_seq + 1)]:
+                found.update(zip(some, run.places_of(some), strict=True))
+        return found
 
     def entries_in(self, segment: int) -> list[tuple[Position, Place]]:
         return [entry for run in self.runs if segment in run.use for entry in run.entries_in(segment)]

@@ -82,6 +82,8 @@ def split_parts(joined: bytes) -> list[LogPart]:
 
 def as_parts(values: list[bytes], data: bytes, data_place: Place) -> list[bytes]:
     """The values, with LogParts in the place of those that an entry has, in this order."""
+    if len(values) == 1 and (start := _find(values[0], data, 0)) >= 0:  # usual with many queues
+        return [LogPart(_PART.pack(data_place + start, len(values[0]), crc32(values[0])))]
     parts = parts_at(values, _places_of(values, data, data_place))
     return parts + values[len(parts) :]
 
@@ -94,7 +96,8 @@ def parts_at(values: list[bytes], places: Iterable[Place]) -> list[bytes]:
 def _places_of(values: list[bytes], data: bytes, data_place: Place) -> Iterable[Place]:
     """Of the first values, as far as the entry has them. Those of one operation follow each other."""
     start = _find(values[0], data, 0) if len(values) > 1 else -1
-    if start >= 0 and data.startswith(values[1], start + len(values[0])) and data.startswith(b"".join(values), start):
+    may_be_one_run = start >= 0 and data.endswith(values[-1], 0, start + sum(map(len, values)))
+    if may_be_one_run and data.startswith(b"".join(values), start):
         return accumulate(map(len, values[:-1]), initial=data_place + start)
     places, end, has = [], 0, data.startswith
     for value in values:

@@ -23,7 +23,7 @@ from msgspec.structs import force_setattr
 from shadow_nodes.core.machine.backlog.message import FRESH, Delivery, Message, Past, counted_bytes
 from shadow_nodes.core.machine.checkpoints.rows import Kind, Page, RowReader
 from shadow_nodes.core.machine.ordering.order import Container
-from shadowq.protocol.commands import Content, memory_bytes
+from shadowq.protocol.commands import Content, memory_bytes, total_memory_bytes
 from shadowq.protocol.limits import MIB
 
 _KEY = attrgetter("key")
@@ -376,13 +376,14 @@ class MessageTable:
 
     def checkpointed(self) -> None:
         """A checkpoint was taken, with all present messages."""
+        messages, in_tail = self.messages, []
         for key, content in self._new.items():
-            message = self.messages.get(key)
-            if message is None:
-                self.contents_bytes -= memory_bytes(content)
-            else:
-                message.content = content
+            if key in messages:
+                messages[key].content = content
                 self._resident.append(key)
+            else:
+                in_tail.append(content)
+        self.contents_bytes -= total_memory_bytes(in_tail)
         self._writing, self._new = self._new, {}
         if len(self._resident) > 2 * len(self.messages) + STALE_MAX:
             self._resident = [key for key in self._resident if key in self.messages]
