@@ -134,7 +134,6 @@ class ManagerDriver:
         self._after_answers: list[Callable[[], None]] | None = None
         """None unless answers are being given out."""
         self._alarm: asyncio.TimerHandle | None = None
-        self._timers_seen = 0
         self._alarm_s = 0.0
         """As it was asked for: the loop rounds a timer's own time."""
         self._tasks = BackgroundTasks(log, "a task of the driver failed")
@@ -241,7 +240,7 @@ class ManagerDriver:
 
     def enter(self) -> None:
         """To be called before each call of the core: sets its time, and schedules the flush that ends the turn."""
-        now = self._clock.now()
+        now = self.now()
         if not self._in_turn:
             self._in_turn, self._turn_began_ms = True, now.monotonic_ms
             self._loop.call_soon(self._end_round, 1)
@@ -270,7 +269,7 @@ class ManagerDriver:
 
     def _end_round(self, calls_before: int) -> None:
         """Ends the turn, unless its calls can expect more to join them."""
-        now, calls = self._clock.now(), self._calls
+        now, calls = self.now(), self._calls
         is_wide = len(self._last_steps) >= TURN_STEPS_MAX or self._has_next_round
         if is_wide or not 0 < calls < TURN_CALLS_MAX or now.monotonic_ms - self._turn_began_ms >= TURN_MS_MAX:
             self._flush(now)
@@ -321,8 +320,7 @@ class ManagerDriver:
             self.core.flush()
             if self.core.env.work.has_any():
                 self._carry_out(self.core.take_work())
-            if self._alarm is None or self.core.env.timers.count != self._timers_seen:
-                self._set_alarm()
+            self._set_alarm()
         except Exception:
             log.exception("an event-loop iteration of the core failed, and its output is lost")
             self.on_fatal()
@@ -353,7 +351,7 @@ class ManagerDriver:
             self.on_event(event)
 
     def _set_alarm(self) -> None:
-        due_ms, self._timers_seen = self.core.next_alarm_ms(), self.core.env.timers.count
+        due_ms = self.core.next_alarm_ms()
         if due_ms is None:
             return
         due_s = self._clock.timer_s(due_ms)

@@ -237,9 +237,10 @@ class Environment:
 
     def unix_ms(self) -> int:
         """Unix time as most clocks know it; in version 1, as this machine's clock does."""
-        return (
-            self.now.clock_ms if self.version < versions.SHARD_TIME else self.now.monotonic_ms + self.unix_offset_ms()
-        )
+        if self.version < versions.SHARD_TIME:
+            return self.now.clock_ms
+        now_ms = self.now.monotonic_ms
+        return now_ms + (self._unix_offset_ms if now_ms < self._unix_known_until_ms else self.unix_offset_ms())
 
     # --- etcd ------------------------------------------------------------------------------------------------------
 

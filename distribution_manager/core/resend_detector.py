@@ -6,7 +6,7 @@ Invariant: it only decides whether a call is looked up. What it has forgotten ma
 
 from __future__ import annotations
 
-from shadowq.protocol.commands import NO_FINGERPRINT, fingerprints
+from shadowq.protocol.commands import FINGERPRINT_BYTES, NO_FINGERPRINT, fingerprints
 
 GENERATION_CALLS = 16_384
 
@@ -20,6 +20,10 @@ class ResendDetector:
         """Returns whether one of them was here before."""
         if len(self._newer) >= GENERATION_CALLS:
             self._newer, self._older = set(), self._newer
+        if len(calls) == FINGERPRINT_BYTES and calls != NO_FINGERPRINT:
+            was_here = calls in self._newer or calls in self._older
+            self._newer.add(calls)
+            return was_here
         newer, each = self._newer, fingerprints(calls)
         are_new = newer.isdisjoint(each) and self._older.isdisjoint(each)
         newer.update(each)

@@ -29,8 +29,7 @@ class Timers:
         self._alarms: dict[ShardKey, tuple[int, int]] = {}
         """The time and number of each valid alarm."""
         self._stale = 0
-        self.count = 0
-        """Of all timers that were ever set."""
+        self._number = 0
 
     def wake(self, shard: ShardKey, at_ms: int) -> None:
         """Sets the shard's alarm, unless it has an earlier one. An owner that is woken early sets its alarm again."""
@@ -38,11 +37,11 @@ class Timers:
         if known is None or at_ms < known[0]:
             self.forget(shard)
             self.at(at_ms, shard)
-            self._alarms[shard] = at_ms, self.count
+            self._alarms[shard] = at_ms, self._number
 
     def at(self, at_ms: int, target: Timer) -> None:
-        self.count += 1
-        heapq.heappush(self._heap, (at_ms, self.count, target))
+        self._number += 1
+        heapq.heappush(self._heap, (at_ms, self._number, target))
 
     def forget(self, shard: ShardKey) -> None:
         if self._alarms.pop(shard, None) is not None:

@@ -143,7 +143,8 @@ class MessageCalls(QueueFinder):
             return sent_messages(answer.session, answer.counter, len(messages), result, answer.shard, fifo=queue.fifo)
 
         command = self._send_command(Send, queue, messages, invocation)
-        _charge(principal, messages)
+        if principal.send_quota is not None:
+            _charge(principal, messages)
         return self.driver.submit(queue.home, command, principal.access_key_id).then(sent)
 
     def _send_command(

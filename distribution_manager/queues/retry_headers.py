@@ -25,7 +25,6 @@ _REPEATS_MAX = 999
 _RESEND_AS_FIRST = ("aws-sdk-php", "aws-sdk-ruby")
 """User agents whose "attempt=1" may be a resend. PHP's libcurl resends by itself when a kept-alive connection dies, and
 some of Ruby's releases count from 0."""
-_new_digest = blake2b().copy
 _ATTEMPT = re.compile(r"attempt=([0-9]{1,6})")
 _COUNT = re.compile(r"[0-9]{1,3}")
 
@@ -36,9 +35,7 @@ def invocation_of(headers: Mapping[str, str], access_key_id: str, content: str) 
     name = sdk_name or headers.get("shadowq-invocation-id")
     if not name:
         return NO_INVOCATION
-    digest = _new_digest()
-    digest.update(f"{access_key_id}\n{name}\n{content}".encode("utf-8", "surrogatepass"))
-    call = digest.digest()[:FINGERPRINT_BYTES]
+    call = blake2b(f"{access_key_id}\n{name}\n{content}".encode("utf-8", "surrogatepass")).digest()[:FINGERPRINT_BYTES]
     sdk = headers.get("amz-sdk-request", "")
     if "shadowq-retry" in headers:
         return call, _attempt(headers)

@@ -52,6 +52,25 @@ def test_a_window_near_its_links_capacity_does_not_overshoot_after_a_probe():
     assert goodput(sends, 4, 8) > 0.9 * 50
 
 
+def test_a_few_busy_callers_are_held_back_only_beside_a_quiet_client():
+    world = LoadedWorld(Capacities(link=6e6))
+    waiting = world.managers["ma"].core.shedding.waiting_calls
+
+    def send(_=None):
+        world.call("a", "", 1, Send([Content("x" * 10_000)]), send)
+
+    def most_waiting(from_s):
+        return max(world.run_until(from_s + step / 20) or waiting.count for step in range(40))
+
+    for _ in range(50):
+        send()
+    assert most_waiting(3) == 0
+    quiet = world.produce("b", [0], 100, 20, 9)
+    assert most_waiting(7) > 0
+    world.run_until(10)
+    assert percentile(quiet, 0.99) < 3 * 0.045
+
+
 def test_keys_share_equally_however_many_queues_they_use():
     world = LoadedWorld(LINK, 5)
     many = world.produce("b", [1, 2, 3, 4], SIZE, 4 * PER_S, 8, key="many")

@@ -29,7 +29,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import Annotated, Literal, TypeVar, get_args
 
 import msgspec
@@ -155,7 +155,7 @@ class ShardPlace(StoredRecord, frozen=True):
     state: ShardState
 
 
-class QueueMetadata(StoredRecord, frozen=True):
+class QueueMetadata(StoredRecord, frozen=True, dict=True):
     """``attributes``: as given to SetQueueAttributes, without defaults. ``version``: rises with every change.
 
     ``shadow_factor_grows``: nobody named a ShadowFactor, so it rises as regions are added
@@ -178,7 +178,7 @@ class QueueMetadata(StoredRecord, frozen=True):
     layout: tuple[ShardPlace, ...] = ()
     layout_number: Count = 0
 
-    @property
+    @cached_property
     def fifo(self) -> bool:
         return self.name.endswith(".fifo")
 
@@ -190,7 +190,7 @@ class QueueMetadata(StoredRecord, frozen=True):
     def shard_keys(self) -> list[ShardKey]:
         return shards_of(self.queue_id, self.shards)
 
-    @property
+    @cached_property
     def home(self) -> ShardKey:
         return f"{self.queue_id}/0"
 

@@ -103,7 +103,8 @@ class CongestionWindow:
         self._unprobed_ms = 0.0
         """The mean latency before the last probe."""
 
-    def acknowledged(self, cost: int, sent_ms: int, now_ms: int, is_limiting: bool) -> None:
+    def acknowledged(self, cost: int, sent_ms: int, now_ms: int, is_limiting: bool, is_harmless: bool = False) -> None:
+        """``is_harmless``: nobody minds this operation's delay."""
         latency_ms = now_ms - sent_ms or 1
         is_first_ramp = self._ramps_up and not self._needed_size
         if is_limiting and not is_first_ramp and 2 * cost >= self._usual_cost:
@@ -119,10 +120,13 @@ class CongestionWindow:
         elif self._probed:
             self._learn_base()
         may_grow = is_limiting and sent_ms >= self._refilled_ms
-        if (may_grow or latency_ms > self.base_ms + DELAY_MS or self._late_since) and sent_ms >= self._cut_ms:
+        if is_harmless and latency_ms > self.base_ms + DELAY_MS:
+            if may_grow:
+                self.size = min(SIZE_BYTES_MAX, self.size + GROW_GAIN * cost)
+        elif (may_grow or latency_ms > self.base_ms + DELAY_MS or self._late_since) and sent_ms >= self._cut_ms:
             self._resize(cost, latency_ms, now_ms, may_grow)
         if now_ms >= self._next_probe_ms:
-            self._probe_if_queued(cost, now_ms, is_limiting)
+            self._probe_if_queued(cost, now_ms, is_limiting, is_harmless)
         self.limit = self._probe_limit if now_ms < self._probe_end_ms else self.size
 
     def _resize(self, cost: int, latency_ms: int, now_ms: int, is_limiting: bool) -> None:
@@ -185,7 +189,7 @@ class CongestionWindow:
     def _least_limit(self) -> float:
         return self._hops * min(max(HOP_BYTES_MIN, 2 * self._usual_cost), 3 * self._usual_cost)
 
-    def _probe_if_queued(self, cost: int, now_ms: int, is_limiting: bool) -> None:
+    def _probe_if_queued(self, cost: int, now_ms: int, is_limiting: bool, is_harmless: bool) -> None:
         self._next_probe_ms = now_ms + PROBE_INTERVAL_MS - (self._unix_ms() + DELAY_MS) % PROBE_INTERVAL_MS + DELAY_MS
         mean_ms = self._byte_ms / self._bytes
         if now_ms < max(self._refilled_ms, self.ramped_ms) + 2 * mean_ms:  # distant and growing paths skip probes
@@ -199,7 +203,7 @@ class CongestionWindow:
             self._ramp_gain, self._needed_size = RAMP_GAIN_MIN, self.size
         elif (1 + RAMP_GAIN) * self.size < self._needed_size:
             self._ramp_gain = RAMP_GAIN
-        if not self._ramps_up:
+        if not (self._ramps_up or is_harmless):
             self._probe_ms, self._probe_end_ms = now_ms, now_ms + max(mean_ms, PROBE_MS_MIN)
             self._refilled_ms = self._probe_end_ms + mean_ms * (1.5 if self._is_probed else 0.5)
             self._probe_limit = max(SIZE_BYTES_MIN, min(self.flight + cost, self.size) * PROBE_SHARE)

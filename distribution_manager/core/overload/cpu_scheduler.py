@@ -26,6 +26,8 @@ ENTRY_COST = 2 * KIB
 SLOW_CALL_COST = 4 * CALL_COST
 """For a call that needs an asyncio task."""
 ROUND_COST = 128 * CALL_COST
+LONG_ROUND_COST = 4 * ROUND_COST
+"""Without a backlog or quiet clients."""
 REFUSAL_CREDIT = 0.2
 CREDIT_ROUNDS_MAX = 4
 """Refusals take time, too, and a manager might do nothing else. So each adds this share of its cost to the next round.
@@ -146,7 +148,7 @@ class CpuScheduler:
         shedding = self._shedding
         is_calm = not (self.hurries or self._refused_cost or self._yields or shedding.waiting_bytes.total)
         if is_calm and now_ms >= self._slow_until_ms and shedding.round_ms < ROUND_MS_MIN:
-            self.left = ROUND_COST
+            self.left = ROUND_COST if shedding.quiet_clients.exist else LONG_ROUND_COST
         else:
             self.next_round(now_ms)
 
@@ -156,7 +158,9 @@ class CpuScheduler:
         has_quiet_calls = now_ms < self._quiet_until_ms and self._has_backlog(now_ms)
         is_paced = has_quiet_calls or self.queue.calls >= DEEP_BACKLOG_CALLS or now_ms < self._slow_until_ms
         self._shedding.round_ms += SMOOTHING * (max(0, took_ms - SHORT_ROUND_MS * is_paced) - self._shedding.round_ms)
-        budget = self._short_budget(took_ms) if is_paced else ROUND_COST
+        self._shedding.is_paced = is_paced
+        is_long = not (self._shedding.isolates() or self._has_backlog(now_ms) or self._is_heavy)
+        budget = self._short_budget(took_ms) if is_paced else LONG_ROUND_COST if is_long else ROUND_COST
         credit = min(REFUSAL_CREDIT * self._refused_cost, CREDIT_ROUNDS_MAX * ROUND_COST)
         self.left, self._refused_cost = budget + credit, 0
         is_falling_behind = now_ms < self._slow_until_ms and not self._has_backlog(now_ms)

@@ -14,6 +14,7 @@ import msgspec
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import ADMISSION_WAIT_MS
 from distribution_manager.core.overload.fair_queue import FairQueue, FlowId, Waiter
+from distribution_manager.core.overload.quiet_clients import QuietClients
 from distribution_manager.core.overload.waiting_limits import WaitingBytes, WaitingCalls
 from shadowq.protocol.saturation import (
     MANAGER_CPU,
@@ -47,15 +48,22 @@ class LoadShedding:
     def __init__(self, env: Environment) -> None:
         self.waiting_bytes = WaitingBytes()
         self.waiting_calls = WaitingCalls()
+        self.quiet_clients = QuietClients()
         self.refused_early: dict[FlowId, tuple[int, Bottleneck]] = {}
         self.refuses_until_ms = 0
         """The latest of those times."""
+        self.is_paced = False
+        """Whether the event loop's rounds are."""
         self.round_ms = 0.0
         """How late the event loop is while calls wait for it; otherwise 0."""
         self.cpu = Bottleneck(MANAGER_CPU, env.me.manager)
         self.memory = Bottleneck(MANAGER_MEMORY, env.me.manager)
         self._env = env
         self._episodes: dict[Bottleneck, _Episode] = {}
+
+    def isolates(self) -> bool:
+        """Whether low latency matters more than large batches."""
+        return self.quiet_clients.exist or self.is_paced
 
     def must_refuse(self, queue: FairQueue[Any], waiter: Waiter[Any]) -> bool:
         if not waiter.refusable:

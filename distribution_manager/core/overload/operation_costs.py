@@ -24,6 +24,7 @@ from shadowq.protocol.commands import (
     Submit,
     Summary,
     memory_bytes,
+    total_memory_bytes,
     weight_bytes,
 )
 from shadowq.protocol.limits import MESSAGE_WEIGHT_BYTES
@@ -64,7 +65,7 @@ def size_of(command: Command | None) -> int:  # noqa: PLR0911 - a table
 def held_bytes(command: Command | None) -> int:
     """The memory of its messages."""
     if isinstance(command, Send):
-        return sum(map(memory_bytes, command.messages))
+        return total_memory_bytes(command.messages)
     return sum(memory_bytes(message.content) for message in command.messages) if type(command) is Accept else 0
 
 

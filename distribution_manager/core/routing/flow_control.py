@@ -30,6 +30,8 @@ RESERVE_BYTES = 16 * KIB
 """Beyond a full window, for the flows that have nothing waiting."""
 LARGE_RESULT_BYTES = 2 * KIB
 CONGESTED_MS = 50
+HARMLESS_MS = 120
+"""Without quiet clients, operations that take no longer, with their wait, are no reason to hold others back."""
 STUCK_MS = 500
 STUCK_LATENCIES = 4
 """An operation leaves the window if its path is silent, or others overtake it, for so long plus so many latencies."""
@@ -228,13 +230,14 @@ class FlowControl:
             path.queue.remove(request.waiter)
             self._dequeued(request)
             return
-        if acknowledged and request.of_reserve and not self._is_flooded(path, request):
+        if acknowledged and request.of_reserve and path.queue.flows and not self._is_flooded(path, request):
             path.window.quiet_acknowledged(request.sent_ms, self._env.now.monotonic_ms)
         self._uncount(path, request)
         if acknowledged:
             path.used_ms = now_ms = self._env.now.monotonic_ms
             path.passed_ms, path.window.round_ms = request.sent_ms, self._shedding.round_ms
-            path.window.acknowledged(request.cost, request.sent_ms, now_ms, bool(path.queue.flows))
+            is_harmless = now_ms - request.arrived.monotonic_ms <= HARMLESS_MS and not self._shedding.isolates()
+            path.window.acknowledged(request.cost, request.sent_ms, now_ms, bool(path.queue.flows), is_harmless)
             if path.window.ramped_ms == now_ms:
                 path.queue.expect_more(now_ms)
         if self._stuck:

@@ -25,7 +25,7 @@ from distribution_manager.core.limits import (
     UNREACHED_MS,
 )
 from distribution_manager.core.overload.load_shedding import LoadShedding
-from distribution_manager.core.overload.operation_costs import held_bytes, size_of
+from distribution_manager.core.overload.operation_costs import OPERATION_BYTES, held_bytes, size_of
 from distribution_manager.core.overload.waiting_limits import COUNTED_BYTES_MIN, WaitingBytes
 from distribution_manager.core.queue_config.shard_layout import further_shards
 from distribution_manager.core.routing.flow_control import FlowControl, PacedRequest
@@ -146,6 +146,7 @@ class Router:
         self.relayed_ms: dict[ShardKey, int] = {}
         """When a third manager last brought an answer of the shard's owner, within NO_PROGRESS_MS."""
         self._waiting_bytes = shedding.waiting_bytes
+        self._quiet_clients = shedding.quiet_clients
         self._passing_bytes = WaitingBytes()
         """Apart from those: other managers have admitted these requests, and our clients must not crowd them out."""
         self._unconfirmed: dict[ShardKey, int] = {}
@@ -211,6 +212,8 @@ class Router:
 
     def _find_room(self, request: Request, room: WaitingBytes) -> bool:
         request.size_bytes = size_of(request.command)
+        if type(request.command) is not Tick:
+            self._quiet_clients.count(request.key, request.shard, OPERATION_BYTES + request.size_bytes)
         if request.size_bytes > self._env.links.largest_bytes:
             self._env.links.largest_bytes = request.size_bytes
         if request.size_bytes >= COUNTED_BYTES_MIN:
@@ -586,6 +589,7 @@ class Router:
             if request.forwarded:
                 self._forwarded.pop(request.forwarded, None)
             request.finish(Verdict.EXPIRED)
+        self._quiet_clients.review(now_ms)
         self.flow.sweep(request for mine in self._mine.values() for request in mine.values())
         self.relayed_ms = {shard: at_ms for shard, at_ms in self.relayed_ms.items() if now_ms - at_ms < NO_PROGRESS_MS}
         self._recalled = {number: entry for number, entry in self._recalled.items() if not entry[0].finished}

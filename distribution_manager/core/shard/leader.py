@@ -395,7 +395,8 @@ class Leader:
 
     def _appended(self, node: str, message: Appended) -> None:
         replication, results = self.replication, self._results
-        results.heard(node)
+        if node == results.primary:
+            results.heard(node)
         kept_up = replication.keeps_up(node)
         if self._sequencer.early_acks is not None:
             self._sequencer.early_acks.appended(node, message.seq)
@@ -568,7 +569,8 @@ class Leader:
         if self.serving:
             if self._receives.parked:
                 self._attend_receives()
-            self._sequence()
+            if self._sequencer.waiting or self._sequencer.internal:
+                self._sequence()
             if self._watchers:
                 self._attend_watchers(self._watchers)
         waits = not self.serving or self._waits_for_results()
@@ -652,7 +654,9 @@ class Leader:
         """Asks to be woken at the next timeout."""
         now_ms = self._env.now.monotonic_ms
         alarm_ms = self._queue_alarm(now_ms)
-        if self._results.waiting or self._read_index.under_way or not self.serving:
+        if self._results.waiting:
+            self._results.wake_if_late()
+        if self._read_index.under_way or not self.serving:
             alarm_ms = min(alarm_ms, now_ms + RESULT_BOUND_MS)
         if self.replication.awaits_follower:
             alarm_ms = min(alarm_ms, now_ms + TAKEOVER_RETRY_MS)

@@ -164,7 +164,8 @@ class ShardOwner:
 
     def flush(self, sets_alarm: bool) -> bool:
         """At the end of a turn. Returns whether a request waits for the next round of the read index."""
-        self.read_link_events()
+        if self._events_read != self._env.link_events.last:
+            self.read_link_events()
         state = self.state
         if not isinstance(state, Leader):
             return False

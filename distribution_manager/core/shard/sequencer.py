@@ -193,7 +193,7 @@ class Sequencer:
             if may_be_sealed and not isinstance(self.waiting[0].command, _REFUSED_IF_SEALED):
                 break
             request = self.waiting.popleft()
-            self.expected_messages += ready_change(request.command)
+            self.expected_messages = self.expected_messages + ready_change(request.command) if self.waiting else 0
             if request.finished:
                 continue
             late = request.expires_ms <= self._env.now.monotonic_ms

@@ -64,9 +64,13 @@ class WaitingReceives:
     def sequenced(self, seq: int, commands: list[Command]) -> None:
         """An entry is under way, which will change the number of ready messages by about this much."""
         self._last_seq = seq
-        if changes := list(filter(None, map(ready_change, commands))):
-            self._under_way.append((seq, change := sum(changes)))
-            self.estimate = self.estimate + change if self._sends_may_block else max(0, self.estimate + change)
+        change, changes_any = 0, False
+        for command in commands:
+            if one := ready_change(command):
+                change, changes_any = change + one, True
+        if changes_any:
+            self._under_way.append((seq, change))
+            self.estimate = self.estimate + change if self._sends_may_block or self.estimate > -change else 0
 
     def learn(self, summary: Summary) -> None:
         """Takes the summary if it is newer than the last one."""

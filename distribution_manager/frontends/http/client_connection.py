@@ -92,10 +92,12 @@ class Server(Protocol):
 
     @property
     def screen(self) -> Screen: ...
+    @property
+    def hurries(self) -> Callable[[], bool]: ...
     def admit(self, connection: HttpConnection) -> bool: ...
     def forget(self, connection: HttpConnection) -> None: ...
     def begin_soon(self, connection: HttpConnection, request: HttpRequest) -> None: ...
-    def after_read(self) -> None: ...
+    def begin_all(self) -> None: ...
     def may_parse(self, connection: HttpConnection, size: int) -> bool: ...
     def readiness(self, request: HttpRequest) -> HttpResponse: ...
     def lines(self, version: str, *, stays: bool) -> str: ...
@@ -196,7 +198,8 @@ class HttpConnection(asyncio.Protocol):
         elif shape is not None and (request := shape.read(data)) is not None:
             self._add(request)
             if request is self._running:
-                self._server.after_read()
+                if self._server.hurries():
+                    self._server.begin_all()
                 return
         elif len(data) > PIECE_BYTES_MAX:
             self._unread = memoryview(data)
@@ -212,7 +215,8 @@ class HttpConnection(asyncio.Protocol):
             or len(data) > PIECE_BYTES_MAX
         ):
             self._report()
-        self._server.after_read()
+        if self._server.hurries():
+            self._server.begin_all()
 
     def pause_writing(self) -> None:
         self._writing_paused = True

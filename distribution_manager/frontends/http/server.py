@@ -59,7 +59,7 @@ class HttpServer:
         self._parsed_bytes = 0
         self._held_back: dict[HttpConnection, None] = {}
         self._empty = asyncio.Event()
-        self._second = 0
+        self._second = 0.0
         self._date = ""
 
     def __call__(self) -> HttpConnection:
@@ -92,15 +92,11 @@ class HttpServer:
             self.loop.call_soon(self._begin_scheduled)
         self._waiting.append((connection, request))
 
-    def after_read(self) -> None:
-        if self.hurries():
-            self._begin_all()
-
     def _begin_scheduled(self) -> None:
         self._begins_soon = False
-        self._begin_all()
+        self.begin_all()
 
-    def _begin_all(self) -> None:
+    def begin_all(self) -> None:
         waiting, self._waiting = self._waiting, []
         for connection, request in waiting:
             connection.begin(request)
@@ -157,10 +153,10 @@ class HttpServer:
     def lines(self, version: str, *, stays: bool) -> str:
         """The header lines that all answers have. ``version``: the request's. ``stays``: whether the connection
         does."""
-        now_s = int(time.time())
-        if now_s != self._second:
-            self._second = now_s
-            self._date = f"Date: {formatdate(now_s, usegmt=True)}\r\n"
+        now_s = time.time()
+        if not 0.0 <= now_s - self._second < 1.0:
+            self._second = now_s // 1
+            self._date = f"Date: {formatdate(self._second, usegmt=True)}\r\n"
         if not stays:
             return f"{self._date}Connection: close\r\n"
         return self._date if version == "1.1" else f"{self._date}Connection: keep-alive\r\n"

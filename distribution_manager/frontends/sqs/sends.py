@@ -114,41 +114,56 @@ def send_message_batch(
     """Sends all valid entries at once. An invalid entry fails alone."""
     check_batch(request.entries, "SendMessageBatchRequestEntry")
     entries = request.entries or []
-    _check_whole_batch(queue, entries)
-    contents: list[Content] = []
-    valid: list[tuple[str, Prepared]] = []
-    failed: list[FailedEntry] = []
-    for entry in entries:
-        try:
-            prepared = _prepare(call, queue, entry)
-        except (SqsError, InvalidMessageError) as error:
-            failed.append(failed_entry(entry.id or "", sqs_error(error)))
-        else:
-            contents.append(prepared[0])
-            valid.append((entry.id or "", prepared))
+    size_bytes = _check_whole_batch(queue, entries)
+    ids, prepared, failed = _prepare_entries(call, queue, entries)
 
     def answer(outcomes: SendOutcomes) -> SendMessageBatchResult:
         successful: list[SendResultEntry] = []
-        for sent, (entry_id, (content, md5, attributes, system_attributes)) in zip(outcomes, valid, strict=True):
+        for sent, entry_id, (_, md5, attributes, system_attributes) in zip(outcomes, ids, prepared, strict=True):
             if not isinstance(sent, SentMessage):
                 why = refusal_error(sent) if isinstance(sent, RefusalReason) else sqs_error(sent)
                 if sent is RefusalReason.RETRIED:  # only the SDK's retry of the whole call is deduplicated
                     raise why
                 failed.append(failed_entry(entry_id, why))
                 continue
-            call.used.sent_bytes += content_bytes(content)
             number = None if sent.sequence_number is None else f"{sent.sequence_number:020d}"
             successful.append(SendResultEntry(entry_id, sent.message_id, md5, attributes, system_attributes, number))
-        call.used.sent = len(successful)
+        call.used.sent, call.used.sent_bytes = len(successful), size_bytes
         if failed:
+            stored = (one[0] for one, sent in zip(prepared, outcomes, strict=True) if isinstance(sent, SentMessage))
+            call.used.sent_bytes = sum(map(content_bytes, stored))
             places = {entry.id: place for place, entry in enumerate(entries)}
             failed.sort(key=lambda entry: places[entry.id])
         return SendMessageBatchResult(successful or None, failed or None)
 
-    if not contents:
+    if not prepared:
         return Later.done(answer([]))
-    invocation = call.invocation("\n".join([_essence(prepared) for _, prepared in valid]))
+    contents = [one[0] for one in prepared]
+    invocation = call.invocation("\n".join([_essence(one) for one in prepared]))
     return call.queues.send(queue, contents, call.principal, call.conditions, invocation).then(answer)
+
+
+def _prepare_entries(
+    call: Call, queue: QueueMetadata, entries: list[SendEntry]
+) -> tuple[list[str], list[Prepared], list[FailedEntry]]:
+    """The ids and messages of the valid entries, and the others. Most have only a body."""
+    sender, trace = call.principal.sender_id, call.trace_header
+    is_plain = _HTTP_TRACE not in call.request.headers
+    ids: list[str] = []
+    prepared: list[Prepared] = []
+    failed: list[FailedEntry] = []
+    for entry in entries:
+        body = entry.message_body or ""
+        try:
+            if is_plain and entry == SendEntry(entry.id, body):
+                prepared.append((Content(body, b"", "", "", sender, trace), text_md5(body), None, None))
+            else:
+                prepared.append(_prepare(call, queue, entry))
+        except (SqsError, InvalidMessageError) as error:
+            failed.append(failed_entry(entry.id or "", sqs_error(error)))
+        else:
+            ids.append(entry.id or "")
+    return ids, prepared, failed
 
 
 def failed_entry(entry_id: str, error: SqsError) -> FailedEntry:
@@ -157,17 +172,18 @@ def failed_entry(entry_id: str, error: SqsError) -> FailedEntry:
     return FailedEntry(entry_id, error.kind.sender, error.kind.query_code, text)
 
 
-def _check_whole_batch(queue: QueueMetadata, entries: list[SendEntry]) -> None:
+def _check_whole_batch(queue: QueueMetadata, entries: list[SendEntry]) -> int:
+    """Returns its bytes."""
     size, fifo = 0, queue.fifo
     by_content = queue.attributes.get("ContentBasedDeduplication") == "true"
     for number, entry in enumerate(entries, 1):
-        if not entry.message_body:
+        if not (body := entry.message_body):
             raise missing_parameter(f"SendMessageBatchRequestEntry.{number}.MessageBody")
         if fifo and entry.message_group_id is None:
             raise invalid_parameter("The request must contain the parameter MessageGroupId.")
         if fifo and entry.message_deduplication_id is None and not by_content:
             raise invalid_parameter(RefusalReason.DEDUPLICATION_ID_MISSING.value)
-        size += utf8_length(entry.message_body)
+        size += len(body) if body.isascii() else utf8_length(body)
         if entry.message_attributes:  # system attributes do not count
             size += attributes_size(entry.message_attributes)
     if size > MESSAGE_BYTES_MAX:
@@ -175,6 +191,7 @@ def _check_whole_batch(queue: QueueMetadata, entries: list[SendEntry]) -> None:
             errors.BATCH_TOO_LONG,
             f"Batch requests cannot be longer than {MESSAGE_BYTES_MAX} bytes. You have sent {size} bytes.",
         )
+    return size
 
 
 def _prepare(call: Call, queue: QueueMetadata, message: SendMessageRequest | SendEntry) -> Prepared:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from shadow_nodes.core import replica
+from shadow_nodes.core import checkpoint_scheduler, replica
 from shadow_nodes.core.replica import SMALL_ENTRIES_PER_CHECK, SMALL_ENTRY_BYTES_MAX
 from shadow_nodes.core.shard_clock import ShardClock
 from shadowq.now import Now
@@ -14,6 +14,7 @@ from tests.unit.shadow_nodes.core.test_disk_nearly_full import NOW, SHARD, TOKEN
 @pytest.fixture
 def node(monkeypatch):
     """Every batch counts as one of many shards, and every entry makes a checkpoint due."""
+    monkeypatch.setattr(checkpoint_scheduler, "ALL_CHECKED_SHARDS_MAX", 0)
     monkeypatch.setattr(replica, "CHECKPOINT_ROWS_MAX", 1)
     return Node()
 

@@ -13,7 +13,7 @@ from distribution_manager.access.access_control import AccessControl
 from distribution_manager.access.bearer_tokens import UnauthenticatedError
 from distribution_manager.access.principals import Principal
 from distribution_manager.core.cluster.manager_messages import Verdict
-from distribution_manager.core.overload import waiting_limits
+from distribution_manager.core.overload import cpu_scheduler, waiting_limits
 from distribution_manager.core.overload.congestion_window import SIZE_BYTES_INITIAL
 from distribution_manager.core.overload.cpu_scheduler import CALL_COST, ROUND_COST
 from distribution_manager.core.overload.fair_queue import SENDS
@@ -32,6 +32,8 @@ LARGE = "x" * SIZE_BYTES_INITIAL
 
 @pytest.fixture
 async def sqs(monkeypatch):
+    """Its rounds are as short as beside a quiet client."""
+    monkeypatch.setattr(cpu_scheduler, "LONG_ROUND_COST", ROUND_COST)
     manager = await start_memory_manager(AccessControl(CONFIG.region, CONFIG.account))
     for name in ("q", "quiet"):
         await manager.queues.create_queue(name, {}, {})

@@ -8,6 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from distribution_manager.core.overload import load_shedding
 from distribution_manager.core.overload.cpu_scheduler import DEEP_BACKLOG_CALLS
 from distribution_manager.core.overload.fair_queue import SENDS
 from distribution_manager.frontends.http import head_shapes
@@ -59,6 +60,7 @@ class Client:
 async def client(sqs, monkeypatch):  # noqa: F811
     """Key ``a`` has signed on its connection."""
     monkeypatch.setattr(head_shapes, "_shapes", {})
+    monkeypatch.setattr(load_shedding, "REFUSED_EARLY_MS", 60_000)
     sqs.check_head = Mock()
     made = Client(sqs)
     assert await made.call("quiet", call="first") == 200
