@@ -24,8 +24,8 @@ from benchmarks.overload.calls import Load
 from benchmarks.systems import SqsCaller
 from shadowq_tools.drills.workload import make_client
 
-IN_FLIGHT_MAX = 9_000
-"""Each call to ShadowQ needs a connection, and a manager accepts 10,000."""
+IN_FLIGHT_MAX = 8_500
+"""Each call to ShadowQ needs a connection, and a manager with 20,000 open files accepts 8,976."""
 SDK_THREADS_MAX = 512
 NATS_TIMEOUT_S = 3600
 """The generator ends unanswered calls, alike for all systems."""

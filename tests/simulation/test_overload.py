@@ -62,12 +62,13 @@ def test_a_few_busy_callers_are_held_back_only_beside_a_quiet_client():
     def most_waiting(from_s):
         return max(world.run_until(from_s + step / 20) or waiting.count for step in range(40))
 
+    world.run_until(10)  # the queues' creation is forgotten
     for _ in range(50):
         send()
-    assert most_waiting(3) == 0
-    quiet = world.produce("b", [0], 100, 20, 9)
-    assert most_waiting(7) > 0
-    world.run_until(10)
+    assert most_waiting(12) == 0
+    quiet = world.produce("b", [0], 100, 20, 17)
+    assert most_waiting(15) > 0
+    world.run_until(17.5)
     assert percentile(quiet, 0.99) < 3 * 0.045
 
 

@@ -41,6 +41,8 @@ REFUSALS_FROM = 400
 """The first status of those answers that clients get without a valid signature."""
 TLS_COPIES = 3
 """How many times the buffers for TLS keep the most that came at a time, until the connection ends. Measured."""
+FREE_SHARE_MIN = 0.02
+"""Of the connection limit. With less, a refusal ends its connection: a flood must not lock other clients out."""
 LINGER_SECONDS = 5.0
 """How long a refused client may go on sending. What it sends is dropped. If the connection were closed at once, the
 client could lose the answer: closing a socket with unread data resets the connection."""
@@ -94,6 +96,7 @@ class Server(Protocol):
     def screen(self) -> Screen: ...
     @property
     def hurries(self) -> Callable[[], bool]: ...
+    def free_connections(self) -> int: ...
     def admit(self, connection: HttpConnection) -> bool: ...
     def forget(self, connection: HttpConnection) -> None: ...
     def begin_soon(self, connection: HttpConnection, request: HttpRequest) -> None: ...
@@ -459,9 +462,7 @@ class HttpConnection(asyncio.Protocol):
         stays = request is not None and request.keep_alive and not last and not self._server.ending
         method, version = ("", "") if request is None else (request.method, request.version)
         self._last_status = response.status
-        if self._most_at_a_time and response.status >= REFUSALS_FROM and self.caller is None:
-            stays = False  # a stranger's connection would keep the buffers for TLS
-        elif self._server.turns_away and response.status == HTTPStatus.SERVICE_UNAVAILABLE:
+        if response.status >= REFUSALS_FROM and self._ends_with_refusal(response.status):
             stays = False
         data = response.encode(method, self._server.lines(version, stays=stays))
         if len(data) <= ANSWER_PIECE_BYTES or response.status >= REFUSALS_FROM:
@@ -472,6 +473,14 @@ class HttpConnection(asyncio.Protocol):
             self._end()
         elif self._partial is None:
             self._due_in(self._server.bounds.idle_seconds)
+
+    def _ends_with_refusal(self, status: int) -> bool:
+        server = self._server
+        if self._most_at_a_time and self.caller is None:
+            return True  # a stranger's connection would keep the buffers for TLS
+        if server.turns_away and status == HTTPStatus.SERVICE_UNAVAILABLE:
+            return True
+        return server.free_connections() < FREE_SHARE_MIN * server.bounds.connections_max
 
     def _begin_answer(self, data: bytes) -> None:
         self._due_in(self._server.bounds.idle_seconds)

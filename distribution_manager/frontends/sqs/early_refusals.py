@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections import deque
 from collections.abc import Callable
 from functools import lru_cache
 
@@ -31,6 +32,8 @@ from shadowq.protocol.commands import FIRST_ATTEMPT
 from shadowq.protocol.saturation import Bottleneck
 
 GATHERED_S = 0.03
+ANSWERS_MAX = 16
+"""In an iteration of the event loop. Each lets its client call again, so with more, iterations keep growing."""
 KINDS_MAX = 1024
 _SHARED_HEADERS = ("x-amz-target", *ATTEMPT_HEADERS)
 
@@ -55,11 +58,11 @@ class EarlyRefusals:
         self._attempts = queues.refused_attempts
         self._responses = responses
         self._new_request_id = new_request_id
-        self._unanswered: dict[_Kind, tuple[Bottleneck, list[_Refused]]] = {}
+        self._unanswered: deque[tuple[_Kind, Bottleneck, _Refused]] = deque()
         self._cost = 0
 
     def takes(self, connection: HttpConnection, shape: HeadShape, data: bytes) -> bool:
-        """An ``http.client_connection.Screen``. It answers within GATHERED_S, or ``refusal_delay_s``."""
+        """An ``http.client_connection.Screen``. It answers after GATHERED_S, or ``refusal_delay_s``."""
         if self._env.now.monotonic_ms >= self._shedding.refuses_until_ms or (found := shape.skim(data)) is None:
             return False
         id_header, shared, own = _places(shape)
@@ -79,17 +82,21 @@ class EarlyRefusals:
         return True
 
     def _gather(self, kind: _Kind, bottleneck: Bottleneck, refused: _Refused) -> None:
-        if kind not in self._unanswered:
-            if not self._unanswered:
-                asyncio.get_running_loop().call_later(GATHERED_S, self._answer_all)
-            self._unanswered[kind] = bottleneck, []
-        self._unanswered[kind][1].append(refused)
+        if not self._unanswered:
+            asyncio.get_running_loop().call_later(GATHERED_S, self._answer_some)
+        self._unanswered.append((kind, bottleneck, refused))
 
-    def _answer_all(self) -> None:
+    def _answer_some(self) -> None:
         self._driver.enter()  # the refusals end by the core's time
         self._driver.core.cpu_scheduler.credit_refusals(self._cost)
-        unanswered, self._unanswered, self._cost = self._unanswered, {}, 0
-        for kind, (bottleneck, refused) in unanswered.items():
+        self._cost = 0
+        by_kind: dict[_Kind, tuple[Bottleneck, list[_Refused]]] = {}
+        for _ in range(min(len(self._unanswered), ANSWERS_MAX)):
+            kind, bottleneck, one = self._unanswered.popleft()
+            by_kind.setdefault(kind, (bottleneck, []))[1].append(one)
+        if self._unanswered:
+            asyncio.get_running_loop().call_soon(self._answer_some)
+        for kind, (bottleneck, refused) in by_kind.items():
             by_certainty: dict[bool, list[_Refused]] = {}
             for one in refused:
                 is_certain = self._attempts.refuse_if_new(kind.flow[0], one[1].decode(), kind.attempt)

@@ -14,7 +14,7 @@ import pytest
 from aiohttp import web
 
 from shadowq.net.link_listener import BoundedRunner
-from shadowq.net.link_socket import LinkSocket, accept_link, take_frame
+from shadowq.net.link_socket import LinkSocket, _content_start, accept_link, take_frame
 from shadowq.protocol.errors import ProtocolError
 
 
@@ -70,6 +70,16 @@ def test_a_frame_that_arrives_byte_by_byte(head: bytes) -> None:
         data.append(byte)
         found.append(take_frame(data))
     assert list(filter(None, found)) == [(0x82, content)] * 2
+
+
+@pytest.mark.parametrize("size", [2, 125, 126, 127, 65_535])
+@pytest.mark.parametrize("mask", [b"", bytes(4), b"mask"])
+def test_only_one_whole_frame_skips_the_buffer(size: int, mask: bytes) -> None:
+    head = bytes([0x82, min(size, 126) | (0x80 if mask else 0)]) + (size.to_bytes(2) if size > 125 else b"") + mask
+    frame = head + bytes(size)
+    assert take_frame(bytearray(frame)) is not None
+    assert _content_start(frame) == (0 if any(mask) else len(head))
+    assert not any(map(_content_start, [frame[:-1], frame + b"\x82", head, b"\x89" + frame[1:]]))
 
 
 @pytest.mark.parametrize("head", [b"\x81\0", b"\x02\0", b"\x89\x7e", b"\x82\x7f" + b"\xff" * 8])

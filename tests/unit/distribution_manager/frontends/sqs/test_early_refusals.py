@@ -14,6 +14,7 @@ from distribution_manager.core.overload.fair_queue import SENDS
 from distribution_manager.frontends.http import head_shapes
 from distribution_manager.frontends.http.application import ConnectionBounds
 from distribution_manager.frontends.http.server import HttpServer
+from distribution_manager.frontends.sqs.early_refusals import ANSWERS_MAX
 from distribution_manager.queues import retry_headers
 from tests.unit.distribution_manager.frontends.sqs.test_admission import sqs, stored  # noqa: F401 - a fixture
 
@@ -129,6 +130,28 @@ async def test_a_client_that_hangs_up_keeps_no_other_from_its_refusal(client):
     client.connection.connection_lost(None)
     assert await other.call() == 403
     assert client.answers.empty()
+
+
+async def test_many_refusals_are_answered_in_several_iterations(client):
+    others = [Client(client.sqs) for _ in range(5 * ANSWERS_MAX)]
+    for number, other in enumerate(others):
+        await other.call("quiet", call=f"first-{number}")
+    client.refuse()
+    for other in others:
+        other.write()
+    assert await others[0].status() == 403
+    assert others[-1].answers.empty()
+    assert {await other.status() for other in others[1:]} == {403}
+
+
+async def test_at_the_connection_limit_a_refusal_makes_room_for_other_clients(client):
+    client.server.bounds = ConnectionBounds(connections_max=1)
+    client.refuse()
+    assert await client.call("quiet") == 200
+    assert not client.transport.close.called
+    assert await client.call() == 403
+    assert "Connection: close" in client.answer
+    assert client.transport.close.called
 
 
 async def test_behind_a_backlog_a_quiet_call_is_sent_on_as_it_is_read(client):

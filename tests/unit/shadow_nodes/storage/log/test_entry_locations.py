@@ -47,6 +47,8 @@ def test_random_changes(tmp_path, monkeypatch, seed, has_disk):
         expected = [model[number][:2] for number in sorted(model)]
         assert list(places.entries(0, 10_000)) == expected
         assert list(places.entries(seq, seq + 9)) == [one for one in expected if seq < one[0].seq <= seq + 9]
+        wanted = range(seq + 20, seq - 20, -3)
+        assert places.places_of(wanted) == {number: model[number][1] for number in wanted if number in model}
         assert places.entries_in(segment) == [one for one in expected if segment_of(one[1]) == segment]
         sizes = Counter(number for run in places.runs for number in [*run.use] * RUN_HEAD_BYTES)
         for _, place, data_bytes in model.values():
