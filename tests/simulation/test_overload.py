@@ -72,6 +72,18 @@ def test_a_few_busy_callers_are_held_back_only_beside_a_quiet_client():
     assert percentile(quiet, 0.99) < 3 * 0.045
 
 
+@pytest.mark.parametrize(("has_quiet", "waits", "yields"), [(True, 0.3, True), (True, 0, False), (False, 0.3, False)])
+def test_huge_sends_yield_to_a_quiet_client_if_their_manager_waits_for_a_core(has_quiet, waits, yields):
+    world = LoadedWorld(Capacities(link=30e6))
+    world.run_until(10)
+    world.managers["ma"].core.env.cpu_running = -waits  # its simulated CPU use is 0
+    world.produce("a", [0], 100, 20, 13 * has_quiet)
+    world.run_until(10.5)
+    sends = world.produce("a", [1], 300_000, 100, 13)
+    world.run_until(13)
+    assert (35 < goodput(sends, 12, 13) < 70) if yields else goodput(sends, 12, 13) > 80
+
+
 def test_keys_share_equally_however_many_queues_they_use():
     world = LoadedWorld(LINK, 5)
     many = world.produce("b", [1, 2, 3, 4], SIZE, 4 * PER_S, 8, key="many")

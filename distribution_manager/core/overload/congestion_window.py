@@ -47,6 +47,8 @@ QUIET_DELAY_MS = 40
 LATE_AGAIN_MS = 1_000
 QUIET_CUT, QUIET_CUT_MS = 0.5, 10_000
 """If a later round trip has a late one too, it is no stall. A window of huge operations then keeps this share."""
+LACKING_CORES_GAIN = 0.1
+"""While a manager ``lacks_cores``, its windows of huge operations shrink as if this share were queued."""
 QUIET_DRIFT_MS = 0.1
 """With each quiet operation, the least latency may rise by so much."""
 FAR_TOO_LARGE = 0.4
@@ -71,6 +73,8 @@ class CongestionWindow:
         """The round trip. The target delay leaves it out, so that near and far managers aim at the same one."""
         self.round_ms = 0.0
         """Of this manager's event loop, if that is saturated. No window can shorten it."""
+        self.lacks_cores = False
+        """Whether quiet clients share a manager that waits for a core. Each huge operation makes that worse."""
         self.ramped_ms = -inf
         """When it last grew quickly."""
         self.next_send_ms = 0.0
@@ -143,6 +147,8 @@ class CongestionWindow:
             slack += max(0, self._usual_cost - ANSWER_WAIT_BYTES)
         self._full_ms = target_ms + self._latency_ms * slack / self.size
         gain = min(1.0, target_ms / latency_ms - 1 + slack / self.size)
+        if self.lacks_cores and self._usual_cost >= HUGE_BYTES and self.size > self._least_limit:
+            gain = min(gain, -LACKING_CORES_GAIN)
         if self._late_since is None:
             if gain <= -FAR_TOO_LARGE:
                 self._late_since = now_ms, self.size

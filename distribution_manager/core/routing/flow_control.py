@@ -32,6 +32,8 @@ LARGE_RESULT_BYTES = 2 * KIB
 CONGESTED_MS = 50
 HARMLESS_MS = 120
 """Without quiet clients, operations that take no longer, with their wait, are no reason to hold others back."""
+CORE_WAIT_SHARE = 0.12
+"""A manager that is runnable but not running for this share of the time lacks cores."""
 STUCK_MS = 500
 STUCK_LATENCIES = 4
 """An operation leaves the window if its path is silent, or others overtake it, for so long plus so many latencies."""
@@ -304,7 +306,9 @@ class FlowControl:
         self._write_off_stuck(requests, now_ms)
         heard = {node for node, link in env.links.nodes.items() if now_ms - link.heard_ms < SILENT_MS}
         silent, self._heard = self._heard - heard, heard
+        lacks_cores = self._shedding.quiet_clients.exist and env.cpu - env.cpu_running >= CORE_WAIT_SHARE
         for key, path in list(self._paths.items()):
+            path.window.lacks_cores = lacks_cores
             if now_ms - path.used_ms >= STANDSTILL_MS:
                 path.still_ms = now_ms
             if silent & path.nodes and heard & path.nodes:

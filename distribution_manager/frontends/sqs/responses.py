@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import random
 import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
@@ -38,7 +39,7 @@ Observe = Callable[[str, str, Sequence[float], str], None]
 """Counts requests for metrics. It gets: operation or "", error code or "", the seconds of each, queue or ""."""
 
 LARGE_REQUEST_BYTES = 64 * KIB
-REFUSED_BYTES_PER_S, REFUSAL_DELAY_S_MAX = MIB, 0.5
+REFUSED_BYTES_PER_S, REFUSAL_DELAY_S_MAX = MIB, 0.8
 _PLAIN_TEXT = "text/plain; charset=utf-8"
 
 _log = logging.getLogger(__name__)
@@ -169,8 +170,10 @@ class Responses:
 
 
 def refusal_delay_s(request_bytes: int) -> float:
-    """Just to read a large request delays others. With this delay, a client that retries at once uploads little."""
-    return min(request_bytes / REFUSED_BYTES_PER_S, REFUSAL_DELAY_S_MAX) if request_bytes >= LARGE_REQUEST_BYTES else 0
+    """Just to read a large request delays others. So clients that retry at once upload little, and not all together."""
+    if request_bytes < LARGE_REQUEST_BYTES:
+        return 0
+    return min(request_bytes / REFUSED_BYTES_PER_S, REFUSAL_DELAY_S_MAX) * random.uniform(0.5, 1)
 
 
 def _success(call: Call, result: models.ApiResult | None) -> HttpResponse:
