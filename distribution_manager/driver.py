@@ -244,7 +244,7 @@ class ManagerDriver:
         if not self._in_turn:
             self._in_turn, self._turn_began_ms = True, now.monotonic_ms
             self._loop.call_soon(self._end_round, 1)
-        self.core.env.now = now
+        self.core.turn(now)
 
     def at_end_of_turn(self, step: Callable[[], None]) -> None:
         """What the step submits still belongs to this turn."""
@@ -308,7 +308,7 @@ class ManagerDriver:
 
     def _flush(self, now: Now, *, ends_turn: bool = True) -> None:
         try:
-            self.core.env.now = now
+            self.core.turn(now)
             if self._last_steps:
                 self._run_last_steps()
             if ends_turn:

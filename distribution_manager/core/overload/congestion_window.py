@@ -125,8 +125,9 @@ class CongestionWindow:
             self._learn_base()
         may_grow = is_limiting and sent_ms >= self._refilled_ms
         if is_harmless and latency_ms > self.base_ms + DELAY_MS:
+            self._late_since = None
             if may_grow:
-                self.size = min(SIZE_BYTES_MAX, self.size + GROW_GAIN * cost)
+                self.size = min(self._size_max(now_ms), self.size + GROW_GAIN * cost)
         elif (may_grow or latency_ms > self.base_ms + DELAY_MS or self._late_since) and sent_ms >= self._cut_ms:
             self._resize(cost, latency_ms, now_ms, may_grow)
         if now_ms >= self._next_probe_ms:
@@ -146,9 +147,8 @@ class CongestionWindow:
         if self.to_owner_ms:
             slack += max(0, self._usual_cost - ANSWER_WAIT_BYTES)
         self._full_ms = target_ms + self._latency_ms * slack / self.size
-        gain = min(1.0, target_ms / latency_ms - 1 + slack / self.size)
-        if self.lacks_cores and self._usual_cost >= HUGE_BYTES and self.size > self._least_limit:
-            gain = min(gain, -LACKING_CORES_GAIN)
+        yields = self.lacks_cores and self._usual_cost >= HUGE_BYTES and self.size > self._least_limit
+        gain = min(-LACKING_CORES_GAIN if yields else 1.0, target_ms / latency_ms - 1 + slack / self.size)
         if self._late_since is None:
             if gain <= -FAR_TOO_LARGE:
                 self._late_since = now_ms, self.size
@@ -160,8 +160,7 @@ class CongestionWindow:
         if gain < 0:
             self.size, self._ramps_up = max(SIZE_BYTES_MIN, self.size + SHRINK_GAIN * gain * cost), False
         elif is_limiting and self.flight + cost >= self.size / 2:
-            size_max = self._held_size if now_ms < self._held_until_ms else SIZE_BYTES_MAX
-            size_max = min(size_max, max(self.size, self._quota.size_max, self._least_limit))
+            size_max = self._size_max(now_ms)
             if self._ramps_up and latency_ms < target_ms and self.size < size_max:
                 self._ramp_gain = min(RAMP_GAIN, self._ramp_gain * (1 + RAMP_SPEEDUP * cost / self.size))
                 gain = max(gain, self._ramp_gain)
@@ -170,6 +169,10 @@ class CongestionWindow:
             else:
                 gain *= GROW_GAIN if cost < LARGE_BYTES else SHRINK_GAIN
             self.size = min(size_max, self.size + gain * cost)
+
+    def _size_max(self, now_ms: int) -> float:
+        size_max = self._held_size if now_ms < self._held_until_ms else SIZE_BYTES_MAX
+        return min(size_max, max(self.size, self._quota.size_max, self._least_limit))
 
     def quiet_acknowledged(self, sent_ms: int, now_ms: int) -> None:
         """A small operation has passed the full window. Among huge ones, it meets peaks that the mean delay hides."""

@@ -1,7 +1,7 @@
 """Whether anybody needs protection from a load that is merely high.
 
 Model: short rounds and small windows keep quiet calls quick, but make small batches, which cost throughput. A *client*
-is an access key with a shard. It is *quiet* if it has lately been active, but sends far less than another one.
+is an access key in a region, with a shard. It is *quiet* if it has lately been active, but sends far less than another.
 Invariant: in doubt, there is a quiet client.
 """
 
@@ -23,8 +23,8 @@ class QuietClients:
         """Since the last review."""
         self._active_ms: dict[str, int] = {}
 
-    def count(self, key: str, shard: ShardKey, cost: int) -> None:
-        costs, client = self._costs, key + shard
+    def count(self, caller: str, shard: ShardKey, cost: int) -> None:
+        costs, client = self._costs, caller + shard
         if client in costs:
             costs[client] += cost
         elif len(costs) < CLIENTS_MAX:

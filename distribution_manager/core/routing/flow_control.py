@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable
 from itertools import takewhile
+from math import inf
 
 from distribution_manager.core.cluster.manager_messages import Origin, Verdict
 from distribution_manager.core.environment import Environment
@@ -31,7 +32,8 @@ RESERVE_BYTES = 16 * KIB
 LARGE_RESULT_BYTES = 2 * KIB
 CONGESTED_MS = 50
 HARMLESS_MS = 120
-"""Without quiet clients, operations that take no longer, with their wait, are no reason to hold others back."""
+"""Without quiet clients, operations that take no longer, with their wait, are no reason to hold others back.
+Only an owner knows all clients of its shards."""
 CORE_WAIT_SHARE = 0.12
 """A manager that is runnable but not running for this share of the time lacks cores."""
 STUCK_MS = 500
@@ -61,6 +63,9 @@ class Path:
         """When the last acknowledgement came, and when its operation was sent."""
         self.still_ms = self.used_ms
         """When it last stood still, idle or in an outage."""
+        self.slow_ms = -inf
+        """When its operations last got through, but were very late."""
+        self.is_own = owner == env.me.manager
         self.has_alarm = False
         self.bottleneck = shedding.cpu
         self._named_ms = 0
@@ -69,8 +74,16 @@ class Path:
     def latency_ms(self) -> int:
         return max(0, self.used_ms - max(self.passed_ms, self.still_ms))
 
+    def note_pace(self, now_ms: int) -> None:
+        if now_ms - self.used_ms >= STANDSTILL_MS:
+            self.still_ms = now_ms
+        elif self.latency_ms >= STUCK_MS + min(self.window.base_ms, STUCK_MS):
+            self.slow_ms = now_ms
+
     def would_expire(self, request: Request, now_ms: int) -> bool:
-        """Whether it has waited so long for a moving path that a refusal is better than an unknown outcome."""
+        """Whether it has waited so long for a slow path that a refusal is better than an unknown outcome."""
+        if self.slow_ms < request.arrived_ms:
+            return False
         waited_ms = now_ms - max(request.arrived_ms, self.still_ms)
         return waited_ms >= ADMISSION_WAIT_MS and request.expires_ms - now_ms < SPARE_MS + self.latency_ms
 
@@ -149,7 +162,7 @@ class FlowControl:
     def _hold_back(self, request: PacedRequest) -> None:
         """All shards of a very slow path look stuck."""
         path, now_ms = self._path_of(request), self._env.now.monotonic_ms
-        if path.latency_ms >= STUCK_MS and _is_refusable(request) and path.would_expire(request, now_ms):
+        if _is_refusable(request) and path.would_expire(request, now_ms):
             self.refuse(request, path.bottleneck)
         else:
             self._postpone(request)
@@ -238,7 +251,8 @@ class FlowControl:
         if acknowledged:
             path.used_ms = now_ms = self._env.now.monotonic_ms
             path.passed_ms, path.window.round_ms = request.sent_ms, self._shedding.round_ms
-            is_harmless = now_ms - request.arrived.monotonic_ms <= HARMLESS_MS and not self._shedding.isolates()
+            is_prompt = now_ms - request.arrived.monotonic_ms <= HARMLESS_MS
+            is_harmless = is_prompt and path.is_own and not self._shedding.isolates()
             path.window.acknowledged(request.cost, request.sent_ms, now_ms, bool(path.queue.flows), is_harmless)
             if path.window.ramped_ms == now_ms:
                 path.queue.expect_more(now_ms)
@@ -309,8 +323,7 @@ class FlowControl:
         lacks_cores = self._shedding.quiet_clients.exist and env.cpu - env.cpu_running >= CORE_WAIT_SHARE
         for key, path in list(self._paths.items()):
             path.window.lacks_cores = lacks_cores
-            if now_ms - path.used_ms >= STANDSTILL_MS:
-                path.still_ms = now_ms
+            path.note_pace(now_ms)
             if silent & path.nodes and heard & path.nodes:
                 path.window.forget_base()
             if (link := env.links.managers.get(path.owner)) is not None:

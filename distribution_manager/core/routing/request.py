@@ -60,7 +60,7 @@ class Request(msgspec.Struct, eq=False):
     nearby: str = ""
     """The node beside the client's manager, which may answer before the owner: see shard/delegations.py."""
     is_delegated: bool = False
-    """The owner has told that node to do so."""
+    """The owner has told that node to do so, or will once it has sent it the entry."""
     result_bytes: int = 0
     """Of the messages that such a receive has taken."""
 

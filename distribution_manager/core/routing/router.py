@@ -213,7 +213,8 @@ class Router:
     def _find_room(self, request: Request, room: WaitingBytes) -> bool:
         request.size_bytes = size_of(request.command)
         if type(request.command) is not Tick:
-            self._quiet_clients.count(request.key, request.shard, OPERATION_BYTES + request.size_bytes)
+            caller = request.key + request.region
+            self._quiet_clients.count(caller, request.shard, OPERATION_BYTES + request.size_bytes)
         if request.size_bytes > self._env.links.largest_bytes:
             self._env.links.largest_bytes = request.size_bytes
         if request.size_bytes >= COUNTED_BYTES_MIN:

@@ -61,7 +61,7 @@ class Results:
         self._count_requests: list[tuple[int, Request]] = []
         """Requests for counts, each after its confirmed read index. A summary that has come so far answers it."""
         self.dead_letter_wait = DeadLetterWait(env, self._finish, fifo=fifo)
-        self._waits_for_commit = self.has_timer = False
+        self._waits_for_commit = self._has_timer = False
         self._asking = False
         """An Ask was sent and not answered yet. If its answer is lost, ``chase`` repeats it."""
         self._results_asked_ms: dict[str, int] = {}
@@ -92,12 +92,12 @@ class Results:
 
     def wake_if_late(self) -> None:
         """Within RESULT_BOUND_MS. Results are seldom late, and a woken owner looks at all its other duties, too."""
-        if not self.has_timer:
-            self.has_timer = True
+        if not self._has_timer:
+            self._has_timer = True
             self._env.later(RESULT_BOUND_MS, self._timer_ended)
 
     def _timer_ended(self) -> None:
-        self.has_timer = False
+        self._has_timer = False
         if self.waiting:
             self._env.wake(self._replication.shard, self._env.now.monotonic_ms)
 
@@ -128,10 +128,10 @@ class Results:
                 continue
             for index, request in item.requests:
                 result = results.get((item.seq, index))
-                if request.nearby and type(result) is Batch and not has_stand_in(result):
-                    request.result_bytes = weight_bytes([one.content for one in result.messages])
-                    if not request.is_delegated and item.seq not in with_dead_letters:
-                        self._delegations.add_late(item.seq, request, self._env, self._replication)
+                may_delegate = request.nearby and not request.is_delegated and item.seq not in with_dead_letters
+                if may_delegate and type(result) is Batch and not has_stand_in(result):
+                    request.result_bytes = _bytes_of(result)
+                    self._delegations.add_late(item.seq, request, self._env, self._replication)
                 if item.seq in with_dead_letters and not (isinstance(result, Batch) and has_stand_in(result)):
                     request.is_delegated = False  # the nearby replica leaves these answers to us
                 if dead_letters and (item.seq, index) in dead_letters:
@@ -178,16 +178,22 @@ class Results:
     def _finish(self, request: Request, result: Result | None, summary: Summary) -> None:
         """An Accept gets the summary, too: its seq is the cause of the Settle that follows."""
         if request.is_delegated and isinstance(result, Batch) and result.messages:
+            request.result_bytes = _bytes_of(result)
+            self._note_timeout(request, result)
             request.finish(Verdict.DELEGATED)
             return
         if isinstance(result, Batch) and has_stand_in(result):
             result = self._withhold_lost(result)
-        if isinstance(result, Batch) and result.until_ms:
-            request.visible_ms = result.until_ms - self._replication.clock_offset_ms
+        if isinstance(result, Batch):
+            self._note_timeout(request, result)
         if type(request.command) is Accept:
             request.finish(Verdict.DONE, result, summary)
         else:
             request.finish(Verdict.DONE, result, None if result is None else if_it_names_shards(summary))
+
+    def _note_timeout(self, request: Request, batch: Batch) -> None:
+        if batch.until_ms:
+            request.visible_ms = batch.until_ms - self._replication.clock_offset_ms
 
     def _withhold_lost(self, batch: Batch) -> Batch:
         """Lost messages stay in flight, without a consumer. So the rest of a FIFO group waits."""
@@ -333,3 +339,7 @@ class Results:
             replication.acting = self.primary
             self._bypassed_ms = None
             self.ask()
+
+
+def _bytes_of(batch: Batch) -> int:
+    return weight_bytes([one.content for one in batch.messages])

@@ -37,3 +37,10 @@ def test_two_operations_stay_in_flight_and_the_cut_ends():
     assert window.size == pytest.approx(2 * MIB, rel=0.01)
     window.acknowledged(MIB, QUIET_CUT_MS + 1_000, QUIET_CUT_MS + 1_040, is_limiting=True)
     assert window.size > 2.02 * MIB
+
+
+def test_two_stalls_with_harmless_operations_between_them_are_no_queue():
+    window = full_window(KIB)
+    for sent_ms, latency_ms in (100, 300), (500, 80), (900, 300):
+        window.acknowledged(KIB, sent_ms, sent_ms + latency_ms, is_limiting=False, is_harmless=latency_ms < 100)
+    assert window.size > 5.9 * MIB

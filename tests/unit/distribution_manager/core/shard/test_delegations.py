@@ -192,6 +192,7 @@ def test_the_largest_results_come_from_the_nearby_replica_too():
     world.run(2_000)
     assert [len(bodies(answers[0])) for answers in polls] == [10] * 3
     assert not any(reply.result for reply in sent(world, Reply))
+    assert sum(reply.result_bytes for reply in sent(world, Reply)) == 30_000_000
 
 
 def test_a_replica_that_has_missed_a_delivery_delays_no_further_ones():
@@ -230,6 +231,13 @@ def test_a_replica_that_waits_for_credit_delivers_large_bodies_unless_it_is_far_
     world.run(2_000)
     assert list(map(bodies, answers)) == [["x" * size]]
     assert sum(bool(reply.result) for reply in sent(world, Reply)) == crossings
+
+
+def test_the_wait_for_a_late_replica_ends_within_a_short_visibility_timeout():
+    world = distant()
+    world.ask(Send([Content("x" * 250_000)]))
+    world.loses = lambda source, target, message: isinstance(message, Completed)
+    assert len(bodies(world.ask(Receive(1, 1_000), manager="m2", within_ms=750))) == 1
 
 
 def test_sends_to_a_blocked_group_do_not_each_wake_a_consumer():
