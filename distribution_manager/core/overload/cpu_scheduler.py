@@ -104,7 +104,7 @@ class CpuScheduler:
         elif self._overtakes(flow, cost, now_ms):
             ticket.on_turn(None)
             return True
-        elif shedding.must_refuse(self.queue, waiter):
+        elif self._is_scarce(now_ms) and shedding.must_refuse(self.queue, waiter):
             if flow in self.queue.flows:
                 shedding.refuse_early(flow, shedding.cpu, now_ms - self.queue.flows[flow].oldest_ms)
             self._refuse(waiter, shedding.cpu)
@@ -126,6 +126,10 @@ class CpuScheduler:
             return False
         self._reserve -= cost
         return True
+
+    def _is_scarce(self, now_ms: int) -> bool:
+        """If most calls wait for a path, they are what holds the connections. Then that path refuses, by its name."""
+        return 2 * self.queue.calls >= self._shedding.waiting_calls.count or self._has_backlog(now_ms)
 
     def _has_backlog(self, now_ms: int) -> bool:
         return bool(self.queue.flows) and now_ms - self.queue.since_ms >= BACKLOG_AFTER_MS

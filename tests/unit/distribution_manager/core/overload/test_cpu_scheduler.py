@@ -96,3 +96,10 @@ def test_a_burst_drains_while_each_call_has_a_new_connection():
         now_ms = max(now_ms + 1, due_ms)
         due_ms = manager.round(now_ms, 6 * iterations, 6 * iterations, iterations=iterations)
     assert not manager.scheduler.queue.flows
+
+
+def test_the_cpu_is_not_blamed_for_connections_that_wait_for_a_path():
+    manager = Manager()
+    manager.shedding.waiting_calls.connections_max, manager.shedding.waiting_calls.count = 100, 72
+    manager.round(0, 25)
+    assert manager.turns == 25 * [None]
