@@ -160,7 +160,9 @@ class CpuScheduler:
         """Returns when the next one is due, if calls still wait."""
         took_ms = 0 if self._busy_ms is None else min(now_ms - self._busy_ms, ROUND_MS_MAX)
         has_quiet_calls = now_ms < self._quiet_until_ms and self._has_backlog(now_ms)
-        is_paced = has_quiet_calls or self.queue.calls >= DEEP_BACKLOG_CALLS or now_ms < self._slow_until_ms
+        # a backlog that has moved on to its path will be answered in bunches, and come back in them
+        waiting = self._shedding.waiting_calls.count if self._shedding.is_paced else self.queue.calls
+        is_paced = has_quiet_calls or waiting >= DEEP_BACKLOG_CALLS or now_ms < self._slow_until_ms
         self._shedding.round_ms += SMOOTHING * (max(0, took_ms - SHORT_ROUND_MS * is_paced) - self._shedding.round_ms)
         self._shedding.is_paced = is_paced
         is_long = not (self._shedding.isolates() or self._has_backlog(now_ms) or self._is_heavy)

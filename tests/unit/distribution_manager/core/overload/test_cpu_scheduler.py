@@ -103,3 +103,13 @@ def test_the_cpu_is_not_blamed_for_connections_that_wait_for_a_path():
     manager.shedding.waiting_calls.connections_max, manager.shedding.waiting_calls.count = 100, 72
     manager.round(0, 25)
     assert manager.turns == 25 * [None]
+
+
+@pytest.mark.parametrize("at_path", [0, DEEP_BACKLOG_CALLS])
+def test_rounds_stay_paced_while_their_backlog_waits_for_its_path(at_path):
+    manager = Manager()
+    manager.round(0, DEEP_BACKLOG_CALLS)
+    manager.shedding.waiting_calls.count += at_path
+    for now_ms in range(4, 100, 4):
+        manager.round(now_ms, 0)
+    assert (manager.scheduler.queue.calls, manager.scheduler.hurries) == (0, bool(at_path))
