@@ -286,7 +286,7 @@ class FlowControl:
                     break
                 waiter = path.queue.pop(now_ms)
                 request = self._dequeued(waiter.item)
-                request.queued_ms += now_ms - waiter.since_ms
+                request.queued_ms += max(0, path.used_ms - waiter.since_ms)  # an outage is no queue
                 shard = request.shard
                 has_drained = type(request.command) is Receive and shard not in self.receive_sizes
                 if (
