@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.overload import congestion_window
 from distribution_manager.core.overload.bottleneck import bottleneck_of
 from distribution_manager.core.routing import router
@@ -204,6 +205,18 @@ def test_sends_that_wait_while_the_disks_become_ten_times_slower_are_refused_bef
     world.run_until(19)
     assert "failed" not in statuses(sends)
     assert world.stored() == sum(call.status == "ok" for call in sends)
+
+
+def test_a_wait_for_a_path_that_acknowledges_nothing_makes_a_call_overdue():
+    world, taken = LoadedWorld(LINK), []
+    world.managers["ma"].leader(world.shards[1]).take = taken.append
+    for _ in range(2):
+        world.call("a", "", 1, Send([Content("x" * 100_000)]))
+    world.run_until(0.4)
+    world.managers["ma"].input_now(taken.pop().finish, Verdict.EXPIRED)
+    world.run_until(0.5)
+    assert len(taken) == 1
+    assert world.managers["ma"].core.router.has_overdue(world.shards[1], 400)
 
 
 def test_a_stuck_shard_does_not_hold_up_the_others_of_its_path():

@@ -564,8 +564,7 @@ class WatchedLeader(leader_module.Leader):
         timers, now_ms = self._env.timers, self._env.now.monotonic_ms
         if self.deposed or self.shard in timers.changed:
             return
-        lacks_timer = self._results.waiting and not self._results._has_timer
-        waits = self._sequencer.waiting or lacks_timer or self._read_index.under_way
+        waits = self._sequencer.waiting or self._results.waiting or self._read_index.under_way
         if waits or self.replication.awaits_follower:
             alarm = timers._alarms.get(self.shard)
             assert alarm is not None, "an owner waits without an alarm"

@@ -61,7 +61,7 @@ class Results:
         self._count_requests: list[tuple[int, Request]] = []
         """Requests for counts, each after its confirmed read index. A summary that has come so far answers it."""
         self.dead_letter_wait = DeadLetterWait(env, self._finish, fifo=fifo)
-        self._waits_for_commit = self._has_timer = False
+        self._waits_for_commit = False
         self._asking = False
         """An Ask was sent and not answered yet. If its answer is lost, ``chase`` repeats it."""
         self._results_asked_ms: dict[str, int] = {}
@@ -89,17 +89,6 @@ class Results:
         """The read index of these requests for counts is confirmed: any summary from now on may answer them."""
         self._count_requests += [(self._replication.possibly_committed, request) for request in requests]
         self.ask()
-
-    def wake_if_late(self) -> None:
-        """Within RESULT_BOUND_MS. Results are seldom late, and a woken owner looks at all its other duties, too."""
-        if not self._has_timer:
-            self._has_timer = True
-            self._env.later(RESULT_BOUND_MS, self._timer_ended)
-
-    def _timer_ended(self) -> None:
-        self._has_timer = False
-        if self.waiting:
-            self._env.wake(self._replication.shard, self._env.now.monotonic_ms)
 
     def drain(self) -> list[Request]:
         requests = [request for item in self._awaited for _, request in item.requests]
