@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import copy
+from itertools import product
+from types import SimpleNamespace
 from typing import cast
+
+import pytest
 
 from distribution_manager.core.cluster.failure_detector import FailureDetector
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.environment import Environment
-from distribution_manager.core.shard.replication_and_commit import FollowerState, Replication
+from distribution_manager.core.shard.replication_and_commit import FollowerState, Replication, _Ballot
 from shadowq.now import Now
 from shadowq.protocol.commands import Content, Send
 from shadowq.protocol.node_messages import (
@@ -121,3 +125,10 @@ def test_a_replica_with_another_history_does_not_vote() -> None:
     answers = world.submit(SEND)
     world.run(5_000)
     assert answers == [], "c alone is no quorum"
+
+
+@pytest.mark.parametrize(("followers", "needed"), [(2, 2), (3, 2), (3, 3), (5, 3)])
+def test_a_ballot_holds_what_enough_followers_hold(followers, needed):
+    for matched in product(range(3), repeat=followers):
+        ballot = _Ballot([SimpleNamespace(matched=seq) for seq in matched], needed)
+        assert ballot.held() == max(seq for seq in range(3) if sum(one >= seq for one in matched) >= needed)
