@@ -42,7 +42,7 @@ REFUSALS_FROM = 400
 TLS_COPIES = 3
 """How many times the buffers for TLS keep the most that came at a time, until the connection ends. Measured."""
 FREE_SHARE_MIN = 0.02
-"""Of the connection limit. With less, a refusal ends its connection: a flood must not lock other clients out."""
+"""Of the connection limit. With less, a refusal ends its connection, to make room for other clients."""
 LINGER_SECONDS = 5.0
 """How long a refused client may go on sending. What it sends is dropped. If the connection were closed at once, the
 client could lose the answer: closing a socket with unread data resets the connection."""
