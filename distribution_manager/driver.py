@@ -386,8 +386,8 @@ class ManagerDriver:
             self.enter()
             self._flush(self.now(), ends_turn=False)
 
-    def count_connections(self, accepted: int, more_wait: bool) -> None:
-        self.core.cpu_scheduler.count_connections(accepted, more_wait, self.now().monotonic_ms)
+    def count_connections(self, accepted: int) -> None:
+        self.core.cpu_scheduler.count_connections(accepted, self.now().monotonic_ms)
 
     def _next_round(self) -> None:
         scheduler = self.core.cpu_scheduler

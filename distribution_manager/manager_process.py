@@ -66,6 +66,7 @@ from distribution_manager.frontends.http.listener import BACKLOG, Listener
 from distribution_manager.frontends.http.server import HttpServer
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator
 from distribution_manager.frontends.sqs.config import SqsConfig
+from distribution_manager.frontends.sqs.connection_admission import ConnectionAdmission
 from distribution_manager.frontends.sqs.handler import SqsEndpoint
 from distribution_manager.frontends.sqs.web_identity import WebIdentity
 from distribution_manager.frontends.websocket import WebSocketServer
@@ -370,15 +371,16 @@ class Manager:
             bounds,
             behind_tls_proxy=config.behind_tls_proxy,
             not_ready=self.health.in_doubt,
-            screen=endpoint.screen,
+            screen=endpoint.refusals.takes,
             hurries=lambda: scheduler.hurries,
         )
-        self.metrics.add_gauge("shadowq_client_connections", "Open connections", lambda: len(self.clients.connections))
+        self.metrics.add_gauge("shadowq_client_connections", "Open connections", self.clients.count_connections)
         self.driver.core.shedding.waiting_calls.connections_max = bounds.connections_max
         self.metrics.add_gauge("shadowq_client_connections_max", "Connection limit", lambda: bounds.connections_max)
         preallocate_descriptors(bounds.connections_max)
         self._client_listener = Listener(self.clients, tls, bounds.first_head_seconds, self.clients.free_connections)
-        self._client_listener.on_accepted = self.driver.count_connections
+        admission = ConnectionAdmission(self.driver, self.clients, endpoint.refusals, needs_signatures=keys is not None)
+        admission.attach(self._client_listener)
         with _named(config.listen):
             await self._client_listener.bind(config.listen, shared=config.share_port)
             self.clients.set_socket_options(self._client_listener.sockets)

@@ -6,70 +6,72 @@ of its call that has begun here. First attempts are tracked only once they are r
 
 from __future__ import annotations
 
-from collections import OrderedDict
-from collections.abc import Mapping
-
-from msgspec import Struct
+from collections.abc import Iterable, Mapping
 
 from distribution_manager.queues.errors import OverloadedError
 from distribution_manager.queues.retry_headers import ID_HEADERS, invocation_of, next_attempts
 from shadowq.protocol.commands import FIRST_ATTEMPT
 
-CALLS_MAX = 50_000
-
-
-class _Attempts(Struct, gc=False):
-    """``begun``: how many retries may have been executed."""
-
-    last_refused: int | None = None
-    begun: int = 0
+CALLS_MAX = 80_000
+_Attempts = tuple[int | None, int]
+"""The last one that was refused, and how many retries may have been executed."""
+_UNKNOWN: _Attempts = None, 0
+_FIRST_REFUSED: _Attempts = FIRST_ATTEMPT, 0
 
 
 class RefusedAttempts:
     def __init__(self) -> None:
-        self._calls: OrderedDict[int, _Attempts] = OrderedDict()
-        """By the hash of the access key id and the invocation id."""
+        self._newer: dict[int, _Attempts] = {}
+        self._older: dict[int, _Attempts] = {}
+        """By the hash of the access key id and the invocation id. The older half is forgotten at once."""
 
     def is_new(self, headers: Mapping[str, str], access_key_id: str) -> bool:
         _, attempt = invocation_of(headers, access_key_id, "")
-        return attempt == FIRST_ATTEMPT or self._follows_refusal(hash((access_key_id, _id_of(headers))), attempt)
-
-    def _follows_refusal(self, call: int, attempt: int) -> bool:
-        known = self._calls.get(call)
-        if known is None or known.begun or known.last_refused is None:
-            return False
-        return attempt in next_attempts(known.last_refused)
+        return attempt == FIRST_ATTEMPT or _follows_refusal(self._get(hash((access_key_id, _id_of(headers)))), attempt)
 
     def begin_retry(self, headers: Mapping[str, str], access_key_id: str) -> None:
         """From now on it may have been executed, unless it is withdrawn."""
-        self._track(hash((access_key_id, _id_of(headers)))).begun += 1
+        self._count_begun(hash((access_key_id, _id_of(headers))), 1)
 
     def withdraw_retry(self, headers: Mapping[str, str], access_key_id: str) -> None:
         """It has begun, but is refused after all."""
-        known = self._calls.get(hash((access_key_id, _id_of(headers))))
-        if known is not None and known.begun:
-            known.begun -= 1
+        self._count_begun(hash((access_key_id, _id_of(headers))), -1)
 
     def refuse(self, error: OverloadedError, headers: Mapping[str, str], access_key_id: str) -> OverloadedError:
         """Returns the error for this call. The calls of a bundle share the given one."""
         _, attempt = invocation_of(headers, access_key_id, "")
-        is_certain = self.refuse_if_new(access_key_id, _id_of(headers), attempt, error.is_certain)
+        (is_certain,) = self.refuse_all([(access_key_id, _id_of(headers), attempt)], are_new=error.is_certain)
         return OverloadedError(error.bottleneck, is_certain)
 
-    def refuse_if_new(self, access_key_id: str, invocation_id: str, attempt: int, is_known_new: bool = False) -> bool:
-        """Whether no earlier attempt can have been executed. If so, the caller must refuse this one."""
-        call = hash((access_key_id, invocation_id))
-        is_new = is_known_new or attempt == FIRST_ATTEMPT or self._follows_refusal(call, attempt)
-        if invocation_id and is_new and attempt >= FIRST_ATTEMPT:
-            self._track(call).last_refused = attempt
-        return is_new
+    def refuse_all(self, attempts: Iterable[tuple[str, bytes, int]], *, are_new: bool = False) -> list[bool]:
+        """For each (access key id, invocation id, attempt): whether no earlier attempt can have been executed."""
+        certain, newer, older = [], self._newer, self._older
+        for access_key_id, invocation_id, attempt in attempts:
+            call = hash((access_key_id, invocation_id))
+            known = newer.get(call) or older.get(call, _UNKNOWN)
+            certain.append(is_new := are_new or attempt == FIRST_ATTEMPT or _follows_refusal(known, attempt))
+            if invocation_id and is_new and attempt >= FIRST_ATTEMPT:
+                newer[call] = _FIRST_REFUSED if known is _UNKNOWN and attempt == FIRST_ATTEMPT else (attempt, known[1])
+        self._forget()
+        return certain
 
-    def _track(self, call: int) -> _Attempts:
-        known = self._calls.setdefault(call, _Attempts())
-        if len(self._calls) > CALLS_MAX:
-            self._calls.popitem(last=False)
-        return known
+    def _get(self, call: int) -> _Attempts:
+        return self._newer.get(call) or self._older.get(call, _UNKNOWN)
+
+    def _count_begun(self, call: int, change: int) -> None:
+        last_refused, begun = self._get(call)
+        self._newer[call] = last_refused, max(0, begun + change)
+        self._forget()
+
+    def _forget(self) -> None:
+        if 2 * len(self._newer) >= CALLS_MAX:
+            self._newer, self._older = {}, self._newer
 
 
-def _id_of(headers: Mapping[str, str]) -> str:
-    return next(filter(None, map(headers.get, ID_HEADERS)), "")
+def _follows_refusal(known: _Attempts, attempt: int) -> bool:
+    last_refused, begun = known
+    return not begun and last_refused is not None and attempt in next_attempts(last_refused)
+
+
+def _id_of(headers: Mapping[str, str]) -> bytes:
+    return next(filter(None, map(headers.get, ID_HEADERS)), "").encode(errors="surrogatepass")

@@ -11,8 +11,10 @@ def has_hung_up(transport: asyncio.Transport | None) -> bool:
     if transport is None or transport.is_closing():
         return True
     connection = transport.get_extra_info("socket")
-    if connection is None:
-        return False
+    return connection is not None and peer_has_closed(connection.fileno())
+
+
+def peer_has_closed(descriptor: int) -> bool:
     poll = select.poll()
-    poll.register(connection.fileno(), getattr(select, "POLLRDHUP", select.POLLHUP))
+    poll.register(descriptor, getattr(select, "POLLRDHUP", select.POLLHUP))
     return bool(poll.poll(0))

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
+from itertools import islice
 from typing import TypeVar
 
 SLICE_SECONDS = 0.000_5
@@ -20,11 +21,12 @@ two; Prometheus waits for ten."""
 T = TypeVar("T")
 
 
-async def in_slices(items: list[T]) -> AsyncIterator[list[T]]:
+async def in_slices(items: Iterable[T]) -> AsyncIterator[list[T]]:
     """Returns STEP items at a time. After every SLICE_SECONDS, the event loop does its other work for REST_SECONDS."""
     until_s = time.perf_counter() + SLICE_SECONDS
-    for start in range(0, len(items), STEP):
-        yield items[start : start + STEP]
+    rest = iter(items)
+    while some := list(islice(rest, STEP)):
+        yield some
         if time.perf_counter() >= until_s:
             await asyncio.sleep(REST_SECONDS)
             until_s = time.perf_counter() + SLICE_SECONDS

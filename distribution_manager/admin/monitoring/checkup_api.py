@@ -35,6 +35,7 @@ from distribution_manager.usage.recorder import Recorder
 from shadowq.admin import routes
 from shadowq.admin.checkup import Checkup, CheckupQuery, EtcdRoster, ManagerCheckup, NodeCheckup, RefusedClient, Vitals
 from shadowq.protocol.errors import RejectedError
+from shadowq.runtime.slices import in_slices
 from shadowq.version import VERSION
 
 NODE_SECONDS_MAX: Final = 3.0
@@ -120,7 +121,7 @@ class CheckupApi(Handlers):
             "foreign_managers": sorted(core.etcd_split.rivals.values()),
             "unregistered_managers": sorted(core.etcd_split.strangers().values()),
             "not_serving": core.recoveries.outdated_etcd or core.reach.cut_off,
-            "refused": self._refused(),
+            "refused": await self._refused(),
             "full_queues": self._full_queues(),
             "usage_problem": self._usage.problem,
             "managers": managers,
@@ -136,11 +137,13 @@ class CheckupApi(Handlers):
         except (RejectedError, TimeoutError):
             return None
 
-    def _refused(self) -> list[RefusedClient]:
+    async def _refused(self) -> list[RefusedClient]:
         """The clients that got the most answers 403, or refusals for overload, lately."""
         since_s = time.time() - REFUSALS_WITHIN_S
         forbidden = (record for record in self._requests.mistakes if record.status == http.HTTPStatus.FORBIDDEN)
-        refused = (*forbidden, *self._requests.overloads)
+        refused = list(forbidden)
+        async for some in in_slices(self._requests.overloads):
+            refused += some
         counts = Counter((record.client, record.counted_code) for record in refused if record.unix_s >= since_s)
         most = counts.most_common(REFUSED_CLIENTS_MAX)
         return [{"client": client, "code": code, "requests": count} for (client, code), count in most]

@@ -48,8 +48,9 @@ class RequestsApi(Handlers):
         """One more than is listed, which shows that there are more."""
         log, me = self._requests, self._core.config.manager
         records: list[RequestRecord] = []
-        for kept in (log.failures, log.mistakes, log.overloads, *(() if query.get("errors") else (log.successes,))):
-            matches = [record async for some in in_slices(list(kept)) for record in some if _matches(query, record)]
+        successes = [] if query.get("errors") else list(log.successes)
+        for kept in (list(log.failures), list(log.mistakes), log.overloads, successes):
+            matches = [record async for some in in_slices(kept) for record in some if _matches(query, record)]
             records += matches[-LISTED_MAX - 1 :]
         records.sort(key=lambda record: record.unix_s)
         rows = [_row(record, me) async for some in in_slices(records[-LISTED_MAX - 1 :]) for record in some]

@@ -4,7 +4,7 @@ Model: each *round* begins calls for ROUND_COST at most. The others wait in a fa
 acknowledgements never wait for long. A *quiet* call, whose flow has nothing waiting, overtakes a lasting backlog. While
 there are such calls, or the backlog is deep, rounds are short and evenly paced: calls that begin in a bunch are
 answered in a bunch, and their clients return in one. That costs some throughput.
-Invariant: only authenticated calls wait here, so nobody spends another key's share. New connections delay all alike.
+Invariant: only authenticated calls wait under an access key, so nobody spends another key's share.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import msgspec
 
 from distribution_manager.core.overload.fair_queue import FairQueue, FlowId, Waiter
 from distribution_manager.core.overload.load_shedding import LoadShedding
+from distribution_manager.core.overload.newcomers import Newcomers
 from shadowq.protocol.limits import KIB, MIB
 from shadowq.protocol.saturation import Bottleneck
 
@@ -32,10 +33,12 @@ REFUSAL_CREDIT = 0.2
 CREDIT_ROUNDS_MAX = 4
 """Refusals take time, too, and a manager might do nothing else. So each adds this share of its cost to the next round.
 With more, rounds would grow without end, and clients would open ever more connections."""
-CONNECTION_COST = 14 * KIB
-"""To accept one, and to let its first call wait."""
-STORM_SHARE, STORM_MS = 1 / 8, 3_000
-"""Rounds keep this share while connections wait to be accepted. For so long only, or strangers could slow all calls."""
+ACCEPT_COST, CONNECTION_COST, HANDSHAKE_COST = 3 * KIB, 10 * KIB, 80 * KIB
+"""To accept a connection and let it wait; to open it; for TLS."""
+SLOW_SHARE = 1 / 8
+"""Of ROUND_COST, while the loop is falling behind."""
+TURN_COST = 64 * CONNECTION_COST
+"""For this much work, one newcomer gets a turn in a full flow."""
 SHED_PER_ROUND_MAX = 16
 SHORT_ROUND_MS = 4
 SHARE_MIN, SHARE_MAX = 0.5, 2.0
@@ -63,6 +66,7 @@ class Ticket(msgspec.Struct, eq=False):
     on_turn: Callable[[Bottleneck | None], None]
     size_bytes: int
     waiter: Waiter[Ticket] | None = None
+    refusable: bool = True
 
 
 class CpuScheduler:
@@ -73,13 +77,14 @@ class CpuScheduler:
 
     def __init__(self, shedding: LoadShedding) -> None:
         self.queue = FairQueue[Ticket](shedding.waiting_calls)
+        self.newcomers = Newcomers(self.queue)
         self._shedding = shedding
         self.left: float = ROUND_COST
         self._share, self._reserve = SHARE_MIN, 0.0
         self._quiet_until_ms = self._slow_until_ms = 0
         self._refused_cost = 0
-        self.hurries = self._is_heavy = self._sheds_more = self._yields = False
-        self._connected_ms = self._storm_began_ms = self._storm_seen_ms = -inf
+        self.hurries = self._is_heavy = self._sheds_more = False
+        self._connected_ms = -inf
         self._busy_ms: int | None = None
         """When the last round began, if it has left calls waiting."""
 
@@ -98,15 +103,16 @@ class CpuScheduler:
 
         ``is_new``: no earlier attempt can have been executed. Others get their lookup, if the CPU allows.
         """
-        shedding, waiter = self._shedding, Waiter(ticket, flow, cost, now_ms)
+        shedding, waiter = self._shedding, Waiter(ticket, flow, cost, now_ms, ticket.refusable)
         if (bottleneck := shedding.refuses_early(flow)) is not None and (bottleneck is shedding.cpu or is_new()):
             self._refuse(waiter, bottleneck)
         elif self._overtakes(flow, cost, now_ms):
             ticket.on_turn(None)
             return True
         elif self._is_scarce(now_ms) and shedding.must_refuse(self.queue, waiter):
-            if flow in self.queue.flows:
-                shedding.refuse_early(flow, shedding.cpu, now_ms - self.queue.flows[flow].oldest_ms)
+            if (full := self.queue.flows.get(flow)) is not None:
+                shedding.refuse_early(flow, shedding.cpu, now_ms - full.oldest_ms)
+                self.newcomers.note_full(flow, now_ms)
             self._refuse(waiter, shedding.cpu)
         elif not shedding.waiting_bytes.admit(flow[:2], ticket.size_bytes):
             self._refuse(waiter, shedding.cpu if self.queue.flows else shedding.memory)
@@ -150,7 +156,7 @@ class CpuScheduler:
     def end_turn(self, now_ms: int) -> None:
         """As ``next_round``, while no call waits. Mostly there is nothing to decide."""
         shedding = self._shedding
-        is_calm = not (self.hurries or self._refused_cost or self._yields or shedding.waiting_bytes.total)
+        is_calm = not (self.hurries or self._refused_cost or shedding.waiting_bytes.total)
         if is_calm and now_ms >= self._slow_until_ms and shedding.round_ms < ROUND_MS_MIN:
             self.left = ROUND_COST if shedding.quiet_clients.exist else LONG_ROUND_COST
         else:
@@ -169,15 +175,15 @@ class CpuScheduler:
         budget = self._short_budget(took_ms) if is_paced else LONG_ROUND_COST if is_long else ROUND_COST
         credit = min(REFUSAL_CREDIT * self._refused_cost, CREDIT_ROUNDS_MAX * ROUND_COST)
         self.left, self._refused_cost = budget + credit, 0
-        is_falling_behind = now_ms < self._slow_until_ms and not self._has_backlog(now_ms)
-        if self._yields or is_falling_behind:
-            self.left, self._yields = min(self.left, STORM_SHARE * ROUND_COST), False
+        if now_ms < self._slow_until_ms and not self._has_backlog(now_ms):
+            self.left = min(self.left, SLOW_SHARE * ROUND_COST)
         self._reserve = RESERVE_SHARE * ROUND_COST
         if self._sheds_more:
             self.shed(now_ms)
         while self.left > 0 and self.queue.flows:
             waiter = self.queue.pop(now_ms)
             self.left -= waiter.cost
+            self.newcomers.turns += waiter.cost / TURN_COST
             self._release(waiter).on_turn(None)
         self._is_heavy = self._shedding.waiting_bytes.total >= HEAVY_BACKLOG_BYTES
         self.hurries = is_paced or self._is_heavy
@@ -190,6 +196,7 @@ class CpuScheduler:
         return self._share * ROUND_COST + min(0, self.left)
 
     def shed(self, now_ms: int) -> None:
+        self.newcomers.forget(now_ms)
         shed = self.queue.shed(now_ms, SHED_PER_ROUND_MAX)
         self._sheds_more = len(shed) == SHED_PER_ROUND_MAX
         for waiter in shed:
@@ -210,14 +217,9 @@ class CpuScheduler:
         self._shedding.count_refusal(bottleneck)
         waiter.item.on_turn(bottleneck)
 
-    def count_connections(self, accepted: int, more_wait: bool, now_ms: int) -> None:
-        """Nobody knows whose they are until their calls are read. So while those of a burst wait, rounds are small."""
-        if more_wait:
-            if now_ms - self._storm_seen_ms >= STORM_MS:
-                self._storm_began_ms = now_ms
-            self._storm_seen_ms = now_ms
-        self._yields, self._connected_ms = more_wait and now_ms - self._storm_began_ms < STORM_MS, now_ms
-        self.queue.count_setup(accepted * CONNECTION_COST)
+    def count_connections(self, accepted: int, now_ms: int) -> None:
+        self._connected_ms = now_ms
+        self.queue.count_setup(accepted * ACCEPT_COST)
 
     def credit_refusals(self, cost: int) -> None:
         """Of calls that a front end has refused by itself."""

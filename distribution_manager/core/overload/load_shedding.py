@@ -115,7 +115,7 @@ class LoadShedding:
         costs = Counter[tuple[str, str]]()
         for queue in queues:
             for (key, name, _), flow in queue.flows.items():
-                costs[key, name] += flow.cost
+                costs[key, name.partition(" ")[0]] += flow.cost
         return tuple(
             TopUser(key, name if name in self._env.directory.queue_ids else "", cost / costs.total())
             for (key, name), cost in costs.most_common(TOP_USERS_MAX)

@@ -23,6 +23,7 @@ from distribution_manager.frontends.http.application import Application, Cancell
 from distribution_manager.frontends.http.byte_budget import SMALL_BYTES_MAX, ByteBudget
 from distribution_manager.frontends.http.head_shapes import HeadShape
 from distribution_manager.frontends.http.messages import Headers, HttpRequest, HttpResponse, Problem
+from distribution_manager.frontends.http.parking import READ_BYTES_MAX, Parked, Parking
 from distribution_manager.frontends.http.request_parser import HEAD_BYTES_MAX, BadRequestError, RequestReader
 from shadowq.net.hang_ups import has_hung_up
 
@@ -41,8 +42,6 @@ REFUSALS_FROM = 400
 """The first status of those answers that clients get without a valid signature."""
 TLS_COPIES = 3
 """How many times the buffers for TLS keep the most that came at a time, until the connection ends. Measured."""
-FREE_SHARE_MIN = 0.02
-"""Of the connection limit. With less, a refusal ends its connection, to make room for other clients."""
 LINGER_SECONDS = 5.0
 """How long a refused client may go on sending. What it sends is dropped. If the connection were closed at once, the
 client could lose the answer: closing a socket with unread data resets the connection."""
@@ -52,7 +51,7 @@ _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 _SCREENED = HttpRequest("POST", "/", Headers())
 
 Screen = Callable[["HttpConnection", HeadShape, bytes], bool]
-"""Sees data before it is parsed. It may take data that the shape skims, and later calls ``answer_screened``."""
+"""Sees data before it is parsed. It may take exactly one request, and calls ``park``, or later ``answer_screened``."""
 
 _log = logging.getLogger(__name__)
 
@@ -79,6 +78,16 @@ class _LargeAnswer:
     last: bool = False
 
 
+class PausedConnection(Parked):
+    """An open connection, while it is parked."""
+
+    connection: HttpConnection
+
+    def close(self) -> None:
+        self.descriptor = -1
+        self.connection.cut_off()
+
+
 class Server(Protocol):
     """What connections share: see server.py."""
 
@@ -87,6 +96,7 @@ class Server(Protocol):
     loop: asyncio.AbstractEventLoop
     unchecked: ByteBudget
     unread: ByteBudget
+    parking: Parking
     behind_tls_proxy: bool
     ending: bool
     turns_away: bool
@@ -96,7 +106,7 @@ class Server(Protocol):
     def screen(self) -> Screen: ...
     @property
     def hurries(self) -> Callable[[], bool]: ...
-    def free_connections(self) -> int: ...
+    def keeps_refused(self) -> bool: ...
     def admit(self, connection: HttpConnection) -> bool: ...
     def forget(self, connection: HttpConnection) -> None: ...
     def begin_soon(self, connection: HttpConnection, request: HttpRequest) -> None: ...
@@ -109,13 +119,16 @@ class Server(Protocol):
 class HttpConnection(asyncio.Protocol):
     """``transport``: None before the connection is made and after it is lost."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, early_data: bytes = b"", *, has_turn: bool = False) -> None:
+        """``early_data``: read before the connection was opened. With ``has_turn``, it is one small request."""
         self.transport: asyncio.Transport | None = None
         self.caller: str | None = None
+        self.has_turn = has_turn
+        self._parked: Parked | None = None
         self._server = server
         self._loop = server.loop
         self._reader = RequestReader(server.application.body_bytes_max, server.shape)
-        self._unread = memoryview(b"")
+        self._unread = memoryview(early_data)
         """Received, but not parsed yet."""
         self._exchanges: deque[_Exchange] = deque()
         self._running: HttpRequest | None = None
@@ -171,9 +184,17 @@ class HttpConnection(asyncio.Protocol):
         self._secure = transport.get_extra_info("sslcontext") is not None
         transport.set_write_buffer_limits(UNCOUNTED_BYTES_MAX)
         self._due_in(self._server.bounds.first_head_seconds)
+        if self.has_turn:
+            data, self._unread = bytes(self._unread), memoryview(b"")
+            self.data_received(data)
+        elif self._unread:
+            self._loop.call_soon(self.parse_on)  # reading cannot be paused yet
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._server.forget(self)
+        if (parked := self._parked) is not None:
+            self._server.parking.release(parked)
+            self._parked, parked.descriptor = None, -1
         self.transport = None
         self._ending = True
         self._exchanges.clear()
@@ -196,7 +217,7 @@ class HttpConnection(asyncio.Protocol):
         if self._unread:  # reading is paused, but TLS may still deliver data
             self._unread = memoryview(bytes(self._unread) + data)
         elif shape is not None and is_idle and not self._writing_paused and self._server.screen(self, shape, data):
-            self._running = _SCREENED
+            self._running = _SCREENED if self._parked is None else None
             return
         elif shape is not None and (request := shape.read(data)) is not None:
             self._add(request)
@@ -254,6 +275,26 @@ class HttpConnection(asyncio.Protocol):
         busy = self._running is not None or self._exchanges or self._unread or self._reader.bytes_held
         if self._last_status and not (busy or self._ending):
             self._end()
+
+    def park(self, data: bytes) -> bool:
+        """For a ``Screen``: leaves this request and the next ones to parking.py. False: that is not possible."""
+        transport, parking = self.transport, self._server.parking
+        if self._secure or parking.on_requests is None or len(data) > READ_BYTES_MAX:
+            return False
+        if transport is None or self.reading_paused or transport.get_write_buffer_size():
+            return False
+        self.reading_paused, self._server.shape = True, self._reader.shape
+        transport.pause_reading()
+        descriptor = transport.get_extra_info("socket").fileno()
+        self._parked = PausedConnection(self, descriptor=descriptor, remote=self.remote, caller=self.caller, data=data)
+        parking.add(self._parked)
+        return True
+
+    def unpark(self, data: bytes) -> None:
+        self._parked = None
+        self._due_in(self._server.bounds.idle_seconds)
+        self.data_received(data)  # while reading is paused, so that it is not parked again
+        self._go_on()
 
     # --- reading ---------------------------------------------------------------------------------------------------
 
@@ -480,7 +521,7 @@ class HttpConnection(asyncio.Protocol):
             return True  # a stranger's connection would keep the buffers for TLS
         if server.turns_away and status == HTTPStatus.SERVICE_UNAVAILABLE:
             return True
-        return server.free_connections() < FREE_SHARE_MIN * server.bounds.connections_max
+        return not server.keeps_refused()
 
     def _begin_answer(self, data: bytes) -> None:
         self._due_in(self._server.bounds.idle_seconds)

@@ -9,6 +9,7 @@ Content-Length, on a connection that stays open, have a shape.
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 
 from distribution_manager.frontends.http.messages import HOST_CHARACTERS_MAX, Headers, HttpRequest
 
@@ -23,28 +24,25 @@ _VALUES = {
     "connection": "[Kk]eep-[Aa]live",
     "host": f"[!-~]{{1,{HOST_CHARACTERS_MAX}}}",
 }
-_ANY_VALUE = "[!-~][ -~]*+(?<! )"
+ANY_VALUE = "[!-~][ -~]*+(?<! )"
 """Printable, without the spaces around it that the parser would remove."""
 
 
 class HeadShape:
     def __init__(self, spellings: tuple[bytes, ...]) -> None:
-        names = [spelling.decode("latin-1") for spelling in spellings]
-        fields = "".join(f"{re.escape(name)}: ({_VALUES.get(name.lower(), _ANY_VALUE)})\r\n" for name in names)
-        head = rf"POST (/[\w./-]*+) HTTP/1\.1\r\n{fields}\r\n"
+        self._spellings = [re.escape(spelling.decode("latin-1")) for spelling in spellings]
+        self.names = [spelling.decode("latin-1").lower() for spelling in spellings]
+        head = self._pattern([f"({_VALUES.get(name, ANY_VALUE)})\r" for name in self.names])
         self._match = re.compile(head, re.ASCII).match
-        self._match_bytes = re.compile(f"{head}()".encode("latin-1")).match
-        self.names = [name.lower() for name in names]
-        (self._length,) = self.groups("content-length")
 
-    def groups(self, *names: str) -> tuple[int, ...]:
-        """Where ``skim`` has the values of these fields. Those that this shape lacks are empty."""
-        return tuple(2 + [*self.names, name].index(name) for name in names)
+    def _pattern(self, values: list[str]) -> str:
+        fields = "".join(f"{name}: {value}\n" for name, value in zip(self._spellings, values, strict=True))
+        return rf"POST (/[\w./-]*+) HTTP/1\.1\r\n{fields}\r\n"
 
-    def skim(self, data: bytes) -> re.Match[bytes] | None:
-        """As ``read``, but it copies nothing. The body begins at the end of the match."""
-        found = self._match_bytes(data, 0, SHAPE_HEAD_BYTES_MAX)
-        return found if found is not None and len(data) - found.end() == int(found[self._length]) else None
+    def loose_pattern(self, values: Mapping[str, str]) -> str:
+        """For requests that will not be executed. It finds the same end of the head, but checks only these values."""
+        values = {"connection": _VALUES["connection"], **values}
+        return self._pattern([f"(?>{values.get(name, '.*')}\r)" for name in self.names])
 
     def read(self, data: bytes) -> HttpRequest | None:
         """None unless the data is exactly one request of this shape."""

@@ -16,13 +16,15 @@ import ssl
 from collections import OrderedDict
 from collections.abc import Callable
 
+from distribution_manager.frontends.http.parking import Parked
+from shadowq.net.hang_ups import peer_has_closed
 from shadowq.protocol.addresses import Address
 
 log = logging.getLogger(__name__)
 
 BACKLOG = 4096
 """Linux's default limit. A client that finds it full waits a second to connect again."""
-ACCEPTS_PER_ROUND_MAX = 16
+ACCEPTS_PER_ROUND_MAX = 128
 """Further ones wait in the backlog. With more, a storm of them would delay the calls on open connections."""
 PAUSE_AFTER_ERROR_S = 0.1
 
@@ -31,6 +33,26 @@ class _Listening(socket.socket):
     """``accept`` reads these two for each connection, and the base class takes longer to make enums than to accept."""
 
     family, type = socket.SocketType.family, socket.SocketType.type  # type: ignore[assignment]
+
+
+class NewConnection(Parked):
+    """Accepted, but not *opened*: it has no transport or protocol yet. Those take far more CPU time."""
+
+    listener: Listener
+    socket: socket.socket
+    is_secure: bool
+
+    def has_hung_up(self) -> bool:
+        return self.descriptor < 0 or peer_has_closed(self.descriptor)
+
+    def open(self, protocol: Callable[[], asyncio.Protocol]) -> None:
+        self.listener.unopened.remove(self)
+        self.listener.open(self.socket, protocol)
+
+    def close(self) -> None:
+        self.listener.unopened.discard(self)
+        self.descriptor = -1
+        self.socket.close()
 
 
 class Listener:
@@ -48,7 +70,9 @@ class Listener:
         free: Callable[[], float] = lambda: math.inf,
     ) -> None:
         self.sockets: list[socket.socket] = []
-        self.on_accepted: Callable[[int, bool], None] = lambda accepted, more_wait: None
+        self.on_accepted: Callable[[list[NewConnection]], None] = self._open_all
+        """It must open or close each, sooner or later."""
+        self.unopened: set[NewConnection] = set()
         self._loop = asyncio.get_running_loop()
         self._accept = accept
         self._tls = tls
@@ -84,31 +108,36 @@ class Listener:
             self._loop.add_reader(listening.fileno(), self._accept_all, listening)
 
     def _accept_all(self, listening: socket.socket) -> None:
-        before = len(self._opening)
-        more_wait = all(self._accept_one(listening) for _ in range(ACCEPTS_PER_ROUND_MAX))
-        self.on_accepted(len(self._opening) - before, more_wait)
-
-    def _accept_one(self, listening: socket.socket) -> bool:
-        """Returns whether to go on."""
+        """Without room it takes one, which the server closes, or for which a handshake gives way."""
+        accepted: list[NewConnection] = []
+        room, is_secure = self._free() - len(self._opening), self._tls is not None
         try:
-            connection, _address = listening.accept()
+            for _ in range(int(max(1, min(room, ACCEPTS_PER_ROUND_MAX)))):
+                one, address = listening.accept()
+                one.setblocking(False)
+                accepted.append(NewConnection(self, one, is_secure, descriptor=one.fileno(), remote=address[0]))
+                self._failing = False
         except (BlockingIOError, ConnectionAbortedError):
-            return False
+            pass
         except OSError as error:  # mostly for want of file descriptors. The socket stays readable
             if not self._failing:
                 log.warning("cannot accept clients: %s", error)
             self._failing = True
             self._loop.remove_reader(listening.fileno())
             self._loop.call_later(PAUSE_AFTER_ERROR_S, self._watch, listening)
-            return False
-        self._failing = False
-        self._opening[connection] = self._loop.create_task(self._open(connection))
+        self.unopened.update(accepted)
+        (self.on_accepted if accepted and room > 0 else self._open_all)(accepted)
+
+    def _open_all(self, accepted: list[NewConnection]) -> None:
+        for connection in accepted:
+            connection.open(self._accept)
+
+    def open(self, connection: socket.socket, protocol: Callable[[], asyncio.Protocol]) -> None:
+        self._opening[connection] = self._loop.create_task(self._open(connection, protocol))
         if self._tls is not None:
             self._handshakes[connection] = None
             if len(self._handshakes) > self._free():
                 self._end_oldest_handshake()
-                return False  # its descriptor is only freed in a later round
-        return True
 
     def _end_oldest_handshake(self) -> None:
         """It fails as if the client had hung up, and its transport closes the socket."""
@@ -116,11 +145,10 @@ class Listener:
         with contextlib.suppress(OSError):
             oldest.shutdown(socket.SHUT_RDWR)
 
-    async def _open(self, connection: socket.socket) -> None:
+    async def _open(self, connection: socket.socket, protocol: Callable[[], asyncio.Protocol]) -> None:
         try:
-            connection.setblocking(False)
             await self._loop.connect_accepted_socket(
-                self._accept, connection, ssl=self._tls, ssl_handshake_timeout=self._handshake_s
+                protocol, connection, ssl=self._tls, ssl_handshake_timeout=self._handshake_s
             )
         except OSError:  # the client has gone, or its handshake has failed
             pass

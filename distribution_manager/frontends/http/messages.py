@@ -76,6 +76,8 @@ class Problem(NamedTuple):
 class Connection(Protocol):
     caller: str | None
     """Whom the application has last authenticated on it. None: a stranger's connection."""
+    has_turn: bool
+    """Whether its next request has already waited for the application, before the connection was opened."""
 
     @property
     def closed(self) -> bool: ...

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import KW_ONLY, dataclass
 from email.utils import formatdate
 
@@ -18,11 +18,14 @@ from distribution_manager.frontends.http.byte_budget import ByteBudget
 from distribution_manager.frontends.http.client_connection import HttpConnection, Screen
 from distribution_manager.frontends.http.head_shapes import HeadShape
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse
+from distribution_manager.frontends.http.parking import Parked, Parking
 from shadowq.client.failover import PROBE_PADDING_HEADER, probe_padding
 from shadowq.protocol.limits import MIB
 
 ROUND_BODY_BYTES_MAX = 1 * MIB
 """Of bodies that take several reads, in one round of the loop. Further ones wait, and small requests overtake them."""
+FREE_SHARE_MIN = 0.02
+"""Of the connection limit. With less, a refusal ends its connection, to make room for other clients."""
 _UNREAD_WARNING = "answers that clients have not read hold %d bytes: the oldest connections are closed"
 
 
@@ -45,6 +48,9 @@ class HttpServer:
     def __post_init__(self) -> None:
         self.loop = asyncio.get_running_loop()
         self.connections: set[HttpConnection] = set()
+        self.unopened: Collection[Parked] = ()
+        """The listener's connections that are not opened yet. They count against the limit."""
+        self.parking = Parking(self.bounds.first_head_seconds, self.bounds.idle_seconds)
         self.refused = 0
         """Connections closed at once because there were too many."""
         self.unchecked = ByteBudget(self.bounds.unchecked_bytes_max)
@@ -70,8 +76,15 @@ class HttpServer:
         for one in listening if hasattr(socket, "TCP_USER_TIMEOUT") else ():
             one.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(self.bounds.unread_seconds * 1000))
 
+    def count_connections(self) -> int:
+        return len(self.connections) + len(self.unopened)
+
     def free_connections(self) -> int:
-        return self.bounds.connections_max - len(self.connections)
+        return self.bounds.connections_max - self.count_connections()
+
+    def keeps_refused(self) -> bool:
+        """Whether there is room to keep a connection open after an error response."""
+        return self.free_connections() >= FREE_SHARE_MIN * self.bounds.connections_max
 
     def admit(self, connection: HttpConnection) -> bool:
         if self.ending or self.free_connections() <= 0:
@@ -139,6 +152,9 @@ class HttpServer:
         The caller must have closed the listening socket.
         """
         self.ending = True
+        self.parking.close()
+        for new in list(self.unopened):
+            new.close()
         for connection in list(self.connections):
             connection.close_when_idle()
         try:

@@ -42,17 +42,23 @@ def peeked_name(data: bytes, start: int) -> bytes | None:
 
 
 def cost_of(call: Call) -> int:
-    """For a call that joins no bundle, or is not decoded yet. Until then, a batch counts as full."""
+    """For a call that joins no bundle, or is not decoded yet."""
     asked = call.asked
     if call.action not in PRIORITIES:
         return SLOW_CALL_COST + call.body_bytes
     if asked is None:
-        entries = BATCH_MESSAGES_MAX if call.record.operation.endswith("Batch") else 0
-    elif type(asked) is models.ReceiveMessageRequest:
+        return undecoded_cost(call.record.operation, call.body_bytes)
+    if type(asked) is models.ReceiveMessageRequest:
         entries = min(max(asked.max_number_of_messages or 1, 1), RECEIVE_MESSAGES_MAX)
     else:
         entries = min(len(getattr(asked, "entries", None) or ()), BATCH_MESSAGES_MAX)
     return CALL_COST + ENTRY_COST * entries + call.body_bytes
+
+
+def undecoded_cost(operation: str, size_bytes: int) -> int:
+    """A batch or a receive counts as full."""
+    has_entries = operation.endswith(("Batch", "ReceiveMessage"))
+    return CALL_COST + ENTRY_COST * BATCH_MESSAGES_MAX * has_entries + size_bytes
 
 
 def flow_of(call: Call) -> FlowId:

@@ -1,9 +1,10 @@
 """Refuses the JSON calls of a flow that is being refused anyway, without parsing, verifying or decoding them.
 
-Model: a saturated manager may refuse more calls than it serves, so their cost decides its throughput. The refusals
-of GATHERED_S are answered back to back, and counted together. A call that is not taken here takes the usual way.
-Invariants: a call is refused here only if it names the access key that has last signed on its connection. It spends
-nothing of that key's share or quotas. Where signatures are required, no flow is without a key.
+Model: a saturated manager may refuse more calls than it serves, so their cost decides its throughput. They are logged
+and counted in bulk. If the CPU is scarce, the connection is parked where that is possible (connection_admission.py).
+Otherwise the refusals of GATHERED_S are answered back to back.
+Invariants: ``takes`` refuses a call only if it names the access key that has last signed on its connection. That spends
+nothing of the key's share or quotas.
 A retry goes on to its lookup, unless this manager's CPU is what is scarce.
 """
 
@@ -11,135 +12,125 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import deque
-from collections.abc import Callable
-from functools import lru_cache
+from array import array
+from collections import Counter, defaultdict, deque
+from collections.abc import Iterator
+from functools import lru_cache, partial
+from itertools import islice
+from operator import attrgetter
+from typing import Any
 
-from msgspec import Struct
 from msgspec.structs import replace
 
+from distribution_manager.core.cluster.manager_messages import request_id_of
 from distribution_manager.core.overload.cpu_scheduler import CALL_COST
-from distribution_manager.core.overload.fair_queue import FlowId
 from distribution_manager.frontends.http.client_connection import HttpConnection
-from distribution_manager.frontends.http.head_shapes import SHAPES_MAX, HeadShape
-from distribution_manager.frontends.sqs.admission import TARGET_PRIORITIES, peeked_name
-from distribution_manager.frontends.sqs.json_codec import TARGETS
+from distribution_manager.frontends.http.head_shapes import HeadShape
+from distribution_manager.frontends.http.messages import HttpResponse
+from distribution_manager.frontends.sqs.call_kinds import C, CallKind, Skimmed, skimmer_of
 from distribution_manager.frontends.sqs.responses import Responses, json_refusal, refusal_delay_s
-from distribution_manager.queues.retry_headers import ATTEMPT_HEADERS, ID_HEADERS, invocation_of
 from distribution_manager.queues.service import QueueService
-from distribution_manager.request_log import TEXT_CHARACTERS_MAX
+from distribution_manager.request_log import RequestRecord
 from shadowq.protocol.commands import FIRST_ATTEMPT
 from shadowq.protocol.saturation import Bottleneck
 
 GATHERED_S = 0.03
 ANSWERS_MAX = 16
 """In an iteration of the event loop. Each lets its client call again, so with more, iterations keep growing."""
-KINDS_MAX = 1024
-_SHARED_HEADERS = ("x-amz-target", *ATTEMPT_HEADERS)
-
-_Refused = tuple[HttpConnection, bytes, bytes]
-"""With its invocation id, and its X-Forwarded-For."""
-
-
-class _Kind(Struct, eq=False):
-    """What many calls have in common. ``credential``: a part of their Authorization header."""
-
-    flow: FlowId
-    operation: str
-    attempt: int
-    credential: bytes
 
 
 class EarlyRefusals:
-    def __init__(self, queues: QueueService, responses: Responses, new_request_id: Callable[[], str]) -> None:
+    def __init__(self, queues: QueueService, responses: Responses, request_prefix: str, numbers: Iterator[int]) -> None:
         self._driver = queues.driver
         self._env = queues.driver.core.env
         self._shedding = queues.driver.core.shedding
         self._attempts = queues.refused_attempts
         self._responses = responses
-        self._new_request_id = new_request_id
-        self._unanswered: deque[tuple[_Kind, Bottleneck, _Refused]] = deque()
+        self._request_prefix, self._numbers = request_prefix, numbers
+        self._unanswered: deque[tuple[Skimmed[HttpConnection], Bottleneck]] = deque()
         self._cost = 0
 
     def takes(self, connection: HttpConnection, shape: HeadShape, data: bytes) -> bool:
-        """An ``http.client_connection.Screen``. It answers after GATHERED_S, or ``refusal_delay_s``."""
-        if self._env.now.monotonic_ms >= self._shedding.refuses_until_ms or (found := shape.skim(data)) is None:
+        """An ``http.client_connection.Screen``."""
+        shedding = self._shedding
+        if self._env.now.monotonic_ms >= shedding.refuses_until_ms or connection.has_turn:
             return False
-        id_header, shared, own = _places(shape)
-        kind = _kind_of(connection.caller or "", peeked_name(data, found.end()), id_header, found.group(*shared))
-        if kind is None or (bottleneck := self._shedding.refuses_early(kind.flow)) is None:
+        by_kind: dict[CallKind, list[Skimmed[HttpConnection]]] = defaultdict(list)
+        if skimmer_of(shape, bool(connection.caller)).sort([(connection, data)], by_kind):
             return False
-        authorization, invocation_id, forwarded_for = found.group(*own)
-        needs_lookup = kind.attempt != FIRST_ATTEMPT and bottleneck is not self._shedding.cpu
-        if needs_lookup or kind.credential not in authorization:
+        kind, (call,) = by_kind.popitem()
+        bottleneck = shedding.refuses_early(kind.flow)
+        if bottleneck is None or (kind.attempt != FIRST_ATTEMPT and bottleneck is not shedding.cpu):
             return False
+        if bottleneck is shedding.cpu and connection.park(data):
+            return True
         self._cost += CALL_COST + len(data)
-        refused = connection, invocation_id, forwarded_for
         if delay_s := refusal_delay_s(len(data)):
-            asyncio.get_running_loop().call_later(delay_s - GATHERED_S, self._gather, kind, bottleneck, refused)
+            asyncio.get_running_loop().call_later(delay_s - GATHERED_S, self._gather, call, bottleneck)
         else:
-            self._gather(kind, bottleneck, refused)
+            self._gather(call, bottleneck)
         return True
 
-    def _gather(self, kind: _Kind, bottleneck: Bottleneck, refused: _Refused) -> None:
+    def _gather(self, call: Skimmed[HttpConnection], bottleneck: Bottleneck) -> None:
         if not self._unanswered:
             asyncio.get_running_loop().call_later(GATHERED_S, self._answer_some)
-        self._unanswered.append((kind, bottleneck, refused))
+        self._unanswered.append((call, bottleneck))
 
     def _answer_some(self) -> None:
         self._driver.enter()  # the refusals end by the core's time
         self._driver.core.cpu_scheduler.credit_refusals(self._cost)
         self._cost = 0
-        by_kind: dict[_Kind, tuple[Bottleneck, list[_Refused]]] = {}
+        by_bottleneck: dict[Bottleneck, list[Skimmed[HttpConnection]]] = defaultdict(list)
         for _ in range(min(len(self._unanswered), ANSWERS_MAX)):
-            kind, bottleneck, one = self._unanswered.popleft()
-            by_kind.setdefault(kind, (bottleneck, []))[1].append(one)
+            call, bottleneck = self._unanswered.popleft()
+            by_bottleneck[bottleneck].append(call)
         if self._unanswered:
             asyncio.get_running_loop().call_soon(self._answer_some)
-        for kind, (bottleneck, refused) in by_kind.items():
-            by_certainty: dict[bool, list[_Refused]] = {}
-            for one in refused:
-                is_certain = self._attempts.refuse_if_new(kind.flow[0], one[1].decode(), kind.attempt)
-                by_certainty.setdefault(is_certain, []).append(one)
-            for is_certain, some in by_certainty.items():
-                self._answer(kind, some, bottleneck, is_certain)
+        for bottleneck, calls in by_bottleneck.items():
+            self._shedding.count_refusal(bottleneck, len(calls))
+            for call, (is_certain, number) in zip(calls, self._record(calls, bottleneck), strict=True):
+                call[0].answer_screened(_response(bottleneck, is_certain, request_id_of(self._request_prefix, number)))
 
-    def _answer(self, kind: _Kind, refused: list[_Refused], bottleneck: Bottleneck, is_certain: bool) -> None:
-        (key, queue, _), (response, logged) = kind.flow, json_refusal(bottleneck, is_certain)
-        response = replace(response, headers=dict(response.headers))
-        logged = replace(logged, unix_s=time.time(), operation=kind.operation, queue=queue, key=key)
-        records = [
-            replace(
-                logged,
-                request_id=self._new_request_id(),
-                client=connection.remote,
-                forwarded_for=forwarded_for[-TEXT_CHARACTERS_MAX:].decode(),
-            )
-            for connection, _, forwarded_for in refused
-        ]
-        for (connection, _, _), record in zip(refused, records, strict=True):
-            response.headers["x-amzn-RequestId"] = record.request_id
-            connection.answer_screened(response)
+    def encoded(self, calls: list[Skimmed[C]], bottleneck: Bottleneck, server_lines: str) -> list[bytes]:
+        """Logs the calls as refused, and returns their answers."""
+        formats = _formats(bottleneck, self._request_prefix, server_lines)
+        return [formats[is_certain] % number for is_certain, number in self._record(calls, bottleneck)]
+
+    def _record(self, calls: list[Skimmed[C]], bottleneck: Bottleneck) -> Iterator[tuple[bool, int]]:
+        """Returns whether each refusal is certain, and the number of its request."""
+        connections, kinds, invocation_ids, forwarded_for = zip(*calls, strict=True)
+        attempts = zip(map(attrgetter("key"), kinds), invocation_ids, map(attrgetter("attempt"), kinds), strict=True)
+        certain, numbers = self._attempts.refuse_all(attempts), array("Q", islice(self._numbers, len(calls)))
         if (request_log := self._responses.request_log) is not None:
-            for record in records:
-                request_log.add_overload(record)
-        self._shedding.count_refusal(bottleneck, len(refused))
-        self._responses.count_refused(kind.operation, queue, [0.0] * len(refused))
+            remotes, keys = [one.remote for one in connections], [one.caller for one in connections]
+            columns = certain, numbers, kinds, remotes, keys, forwarded_for
+            logged = partial(self._logged, bottleneck, time.time())
+            request_log.add_overloads(len(calls), lambda: map(logged, *columns))
+        for kind, count in Counter(kinds).items():
+            self._responses.count_refused(kind.operation, kind.flow[1], [0.0] * count)
+        return zip(certain, numbers, strict=True)
+
+    def _logged(self, bottleneck: Bottleneck, unix_s: float, *call: Any) -> RequestRecord:
+        is_certain, number, kind, client, key, forwarded_for = call
+        return replace(
+            json_refusal(bottleneck, is_certain)[1],
+            request_id=request_id_of(self._request_prefix, number),
+            client=client,
+            unix_s=unix_s,
+            operation=kind.operation,
+            queue=kind.flow[1],
+            key=key or "",
+            forwarded_for=forwarded_for.decode(),
+        )
 
 
-@lru_cache(SHAPES_MAX)
-def _places(shape: HeadShape) -> tuple[str, tuple[int, ...], tuple[int, ...]]:
-    """The header with the invocation id, or ""; the groups of _SHARED_HEADERS; those that differ between calls."""
-    id_header = next((name for name in ID_HEADERS if name in shape.names), "")
-    return id_header, shape.groups(*_SHARED_HEADERS), shape.groups("authorization", id_header, "x-forwarded-for")
+def _response(bottleneck: Bottleneck, is_certain: bool, request_id: str) -> HttpResponse:
+    like, _ = json_refusal(bottleneck, is_certain)
+    return HttpResponse(like.body, like.headers | {"x-amzn-RequestId": request_id}, like.status)
 
 
-@lru_cache(KINDS_MAX)
-def _kind_of(key: str, queue: bytes | None, id_header: str, shared: tuple[bytes, ...]) -> _Kind | None:
-    headers = {name: value.decode() for name, value in zip(_SHARED_HEADERS, shared, strict=True) if value}
-    target = headers.get("x-amz-target", "")
-    if queue is None or target not in TARGET_PRIORITIES:
-        return None
-    _, attempt = invocation_of(headers | {id_header: "any"}, key, "")
-    credential = f" Credential={key}/".encode() if key else b""
-    return _Kind((key, queue.decode(), TARGET_PRIORITIES[target]), TARGETS[target].name, attempt, credential)
+@lru_cache
+def _formats(bottleneck: Bottleneck, request_prefix: str, server_lines: str) -> list[bytes]:
+    """Of an uncertain refusal and of a certain one. They take the number that ends the request id."""
+    responses = (_response(bottleneck, is_certain, f"{request_prefix}\0") for is_certain in (False, True))
+    return [one.encode("POST", server_lines).replace(b"%", b"%%").replace(b"\0", b"%012x") for one in responses]

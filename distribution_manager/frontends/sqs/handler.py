@@ -94,9 +94,7 @@ class SqsEndpoint:
         self._inflater = Inflater(config.body_bytes_max)
         self._requests = itertools.count(1)
         self._responses = Responses(queues.driver, observe, request_log, traced, meter)
-        self.screen = EarlyRefusals(
-            queues, self._responses, lambda: request_id_of(self._request_prefix, next(self._requests))
-        ).takes
+        self.refusals = EarlyRefusals(queues, self._responses, self._request_prefix, self._requests)
         self._bundles = Bundles(queues.driver, self._request_prefix, self.run_alone, self._responses.answer_bundle)
 
     def handle(self, request: HttpRequest) -> Later[HttpResponse]:
@@ -110,6 +108,9 @@ class SqsEndpoint:
     def begin(self, request: HttpRequest, respond: Respond) -> Cancellable | None:
         began_s, number, query = time.perf_counter(), next(self._requests), not json_codec.is_json(request)
         record, is_open = self._new_record(number, request, request.remote), self._scheduler.is_open()
+        connection, has_turn = request.connection, False
+        if connection is not None and connection.has_turn:
+            connection.has_turn, has_turn = False, True
         try:
             if request.method not in ("GET", "POST"):
                 raise SqsError(errors.METHOD_NOT_ALLOWED, f"The HTTP method {request.method} is not supported.")
@@ -117,9 +118,9 @@ class SqsEndpoint:
                 return respond_after(self._assume_role(self._sts, request, record), request, respond)
             principal, conditions = self._authenticate(request)
             record.key = principal.access_key_id
-            if request.connection is not None:
-                request.connection.caller = record.key
-            flow = None if query or is_open else peeked_flow(request, record.key)
+            if connection is not None:
+                connection.caller = record.key
+            flow = None if query or is_open or has_turn else peeked_flow(request, record.key)
             body = self._inflater.body_of(request)
             waits_undecoded = flow is not None and flow[2] != RECEIVES  # a receive's cost is in its parameters
             operation, asked = self._decode(request, body, record, query=query, name_only=waits_undecoded)
@@ -149,6 +150,8 @@ class SqsEndpoint:
             self._scheduler.left -= CALL_COST + call.body_bytes
             self._bundles.add(bundling, call)
             return call
+        if has_turn:
+            return self._run(call, _prepare(call, operation)) or call
         return self._admit(call, operation, flow)
 
     def _admit(self, call: Call, operation: ApiOperation, flow: FlowId | None) -> Cancellable | None:

@@ -30,7 +30,7 @@ def test_overload_is_counted_apart(code: str, text: str, counted: str) -> None:
 def test_refusals_push_out_no_other_error() -> None:
     log, denied = RequestLog("none"), RequestRecord("id", "client", code="AccessDenied")
     log.add_all([denied, *[RequestRecord("id", "client", code="RequestThrottled", text=TEXT)] * (ERRORS_KEPT + 1)])
-    assert (list(log.mistakes), len(log.overloads)) == ([denied], ERRORS_KEPT)
+    assert (list(log.mistakes), len(list(log.overloads))) == ([denied], ERRORS_KEPT)
 
 
 @pytest.mark.parametrize(("written", "left_out"), [("errors", [0, 99, 99]), ("all", [0] * 300), ("none", [])])

@@ -5,20 +5,16 @@ from unittest.mock import MagicMock
 import pytest
 
 from distribution_manager.core.overload.cpu_scheduler import (
+    ACCEPT_COST,
     CALL_COST,
-    CONNECTION_COST,
     DEEP_BACKLOG_CALLS,
     HEAVY_BACKLOG_BYTES,
-    ROUND_COST,
     SLOW_REMEMBERED_MS,
-    STORM_MS,
-    STORM_SHARE,
     CpuScheduler,
     Ticket,
 )
 from distribution_manager.core.overload.fair_queue import SENDS
 from distribution_manager.core.overload.load_shedding import LoadShedding
-from distribution_manager.frontends.http.listener import ACCEPTS_PER_ROUND_MAX
 
 
 class Manager:
@@ -27,27 +23,13 @@ class Manager:
         self.shedding = LoadShedding(self.env)
         self.scheduler = CpuScheduler(self.shedding)
 
-    def round(self, now_ms, calls, connections=0, cost=CALL_COST, iterations=1):
+    def round(self, now_ms, calls, connections=0, cost=CALL_COST):
         self.env.now.monotonic_ms = now_ms
         if connections:
-            self.scheduler.count_connections(connections, connections >= iterations * ACCEPTS_PER_ROUND_MAX, now_ms)
+            self.scheduler.count_connections(connections, now_ms)
         for _ in range(calls):
             self.scheduler.enqueue(Ticket(self.turns.append, 0), ("", "q", SENDS), cost, now_ms, lambda: True)
         return self.scheduler.next_round(now_ms)
-
-
-def test_calls_yield_only_to_connections_that_wait_and_a_lasting_storm_slows_none():
-    manager, full = Manager(), ROUND_COST // CALL_COST
-
-    def begun(now_ms, connections):
-        manager.turns.clear()
-        manager.round(now_ms, full - manager.scheduler.queue.calls, connections)
-        return manager.turns.count(None)
-
-    assert begun(0, ACCEPTS_PER_ROUND_MAX - 1) == full
-    storm = [begun(now_ms, ACCEPTS_PER_ROUND_MAX) for now_ms in range(0, 4 * STORM_MS, STORM_MS // 100)]
-    assert storm == 100 * [STORM_SHARE * full] + 300 * [full]
-    assert begun(5 * STORM_MS, ACCEPTS_PER_ROUND_MAX) == STORM_SHARE * full
 
 
 @pytest.mark.parametrize(("connections", "is_paced"), [(0, False), (1, True)])
@@ -68,12 +50,12 @@ def test_a_deep_backlog_is_paced_without_a_quiet_call(calls, is_paced):
 
 @pytest.mark.parametrize(("drains_s", "is_refused"), [(3, False), (6, True)])
 def test_the_time_for_a_bursts_connections_counts_as_capacity(drains_s, is_refused):
-    """A call takes 2 ms, and its connection 1 ms."""
+    """A call takes 2 ms, and accepting its connection 0.5 ms."""
     manager, now_ms = Manager(), 0
-    for _ in range(drains_s * 500 // 20):
+    for _ in range(drains_s * 500 // 250):
         served = manager.turns.count(None)
-        manager.round(now_ms, 20, 20, 2 * CONNECTION_COST)
-        now_ms += 20 + 2 * (manager.turns.count(None) - served)
+        manager.round(now_ms, 250, 250, 4 * ACCEPT_COST)
+        now_ms += 125 + 2 * (manager.turns.count(None) - served)
     assert any(manager.turns) == is_refused
 
 
@@ -94,7 +76,7 @@ def test_a_burst_drains_while_each_call_has_a_new_connection():
     while manager.scheduler.queue.flows and now_ms < 1_000:
         iterations = max(1, due_ms - now_ms)
         now_ms = max(now_ms + 1, due_ms)
-        due_ms = manager.round(now_ms, 6 * iterations, 6 * iterations, iterations=iterations)
+        due_ms = manager.round(now_ms, 6 * iterations, 6 * iterations)
     assert not manager.scheduler.queue.flows
 
 

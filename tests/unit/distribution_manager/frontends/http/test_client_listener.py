@@ -6,6 +6,7 @@ import errno
 import gc
 import socket
 from contextlib import ExitStack
+from unittest.mock import Mock
 
 import pytest
 import uvloop
@@ -36,15 +37,14 @@ def with_listener(test, tls=None, handshake_s=30.0, connections_max=1000):
 
 def test_waiting_connections_do_not_each_need_a_round_of_the_loop():
     async def test(listener, connect, transports):
-        listener.start(128)
-        rounds = []
-        listener.on_accepted = lambda *told: rounds.append(told)
+        listener.start(4 * ACCEPTS_PER_ROUND_MAX)
+        listener.on_accepted = Mock(wraps=listener.on_accepted)
         for _ in range(2 * ACCEPTS_PER_ROUND_MAX + 1):
             connect()
         for _ in range(7):
             await asyncio.sleep(0)
         assert len(transports) == 2 * ACCEPTS_PER_ROUND_MAX + 1
-        assert rounds == 2 * [(ACCEPTS_PER_ROUND_MAX, True)] + [(1, False)]
+        assert [len(call.args[0]) for call in listener.on_accepted.mock_calls] == 2 * [ACCEPTS_PER_ROUND_MAX] + [1]
         assert transports[0].get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
 
     with_listener(test)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 from msgspec.structs import astuple
 
@@ -25,11 +27,12 @@ def after(data: bytes) -> RequestReader:
 def whole(reader, data):
     if (shape := reader.shape_for(data)) is None:
         return None
-    request, skimmed = shape.read(data), shape.skim(data)
-    assert (request is None) == (skimmed is None)
-    if skimmed:
-        assert skimmed.group(*shape.groups("x-a", "absent")) == (request.headers["x-a"].encode(), b"")
+    request, skimmed = shape.read(data), re.match(shape.loose_pattern({}).encode(), data)
+    if request:
         assert data[skimmed.end() :] == request.body
+    if skimmed:
+        assert skimmed.end() == re.search(rb"\n\r?\n", data).end()
+        assert skimmed[0].count(b"\n") == skimmed[0].count(b"\r\n") == len(shape.names) + 2
     return request
 
 

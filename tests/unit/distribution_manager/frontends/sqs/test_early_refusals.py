@@ -19,6 +19,16 @@ from distribution_manager.queues import retry_headers
 from tests.unit.distribution_manager.frontends.sqs.test_admission import sqs, stored  # noqa: F401 - a fixture
 
 
+def request(queue="q", *, key="a", call="one", attempt=1, operation="SendMessage", agent="sdk", size=5_000):
+    body = json.dumps({"MessageBody": "x" * size, "QueueUrl": queue})
+    return (
+        f"POST / HTTP/1.1\r\nHost: x\r\nX-Amz-Target: AmazonSQS.{operation}\r\nkey: {key}\r\n"
+        f"Authorization: AWS4-HMAC-SHA256 Credential={key}/day\r\nX-Forwarded-For: 192.0.2.2\r\n"
+        f"amz-sdk-invocation-id: {call}\r\namz-sdk-request: attempt={attempt}\r\nUser-Agent: {agent}\r\n"
+        f"Content-Length: {len(body)}\r\n\r\n{body}".encode()
+    )
+
+
 class Client:
     """One connection, as if over TLS."""
 
@@ -26,7 +36,7 @@ class Client:
         self.sqs, self.answers = endpoint, asyncio.Queue()
         application, scheduler = endpoint.application, endpoint.manager.core.cpu_scheduler
         self.server = HttpServer(
-            application, ConnectionBounds(), screen=application.screen, hurries=lambda: scheduler.hurries
+            application, ConnectionBounds(), screen=application.refusals.takes, hurries=lambda: scheduler.hurries
         )
         self.connect()
 
@@ -35,14 +45,8 @@ class Client:
         self.connection = self.server()
         self.connection.connection_made(self.transport)
 
-    def write(self, queue="q", *, key="a", call="one", attempt=1, operation="SendMessage", agent="sdk", size=5_000):
-        body = json.dumps({"MessageBody": "x" * size, "QueueUrl": queue})
-        self.connection.data_received(
-            f"POST / HTTP/1.1\r\nHost: x\r\nX-Amz-Target: AmazonSQS.{operation}\r\nkey: {key}\r\n"
-            f"Authorization: AWS4-HMAC-SHA256 Credential={key}/day\r\nX-Forwarded-For: 192.0.2.2\r\n"
-            f"amz-sdk-invocation-id: {call}\r\namz-sdk-request: attempt={attempt}\r\nUser-Agent: {agent}\r\n"
-            f"Content-Length: {len(body)}\r\n\r\n{body}".encode()
-        )
+    def write(self, *queue, **how):
+        self.connection.data_received(request(*queue, **how))
 
     async def status(self):
         self.answer = (await self.answers.get()).decode()
@@ -75,7 +79,7 @@ async def test_a_refusal_without_a_signature_check_is_like_one_with_it(client):
     for checks in (0, 1):
         assert await client.call() == 403
         assert client.sqs.authenticate.call_count == checks
-        fields = client.sqs.log.overloads[-1].fields() | {"took_ms": 0}
+        fields = list(client.sqs.log.overloads)[-1].fields() | {"took_ms": 0}
         seen.append((re.sub(f"Date: .*|{fields.pop('request_id')}", "", client.answer), fields))
         assert not client.transport.close.called, "a new TLS handshake would cost more than the call"
         client.connect()

@@ -342,4 +342,4 @@ async def test_refusals_for_overload_are_counted_apart(sqs: Endpoint, monkeypatc
     monkeypatch.setattr(sqs.manager, "submit", lambda *_: Later.of(refuse()))
     assert await statuses(sqs.send(), sqs.send()) == [403, 403]
     assert sqs.observed == [("Overloaded", 1)] * 2
-    assert (len(sqs.log.overloads), len(sqs.log.mistakes)) == (2, 0)
+    assert (len(list(sqs.log.overloads)), len(sqs.log.mistakes)) == (2, 0)

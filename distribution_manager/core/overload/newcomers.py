@@ -1,0 +1,58 @@
+"""Which calls a full flow takes from *newcomers*: connections that are new, or whose last call was refused.
+
+Model: it takes far less CPU time to keep serving some connections and to keep refusing the others, than to do both on
+all of them. So a flow that has been full takes newcomers only if its backlog runs low, and a few more, so that
+connections take turns. Its other calls are refused only if it is full again.
+Invariant: a flow that has not lately been refused takes all newcomers.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from distribution_manager.core.overload.fair_queue import FairQueue, FlowId
+
+LOW_SHARE, LOW_CALLS_MAX = 1 / 4, 512
+"""A backlog is low below this share of the calls that it had when it was full."""
+REMEMBERED_MS = 1_000
+TURNS_SAVED_MAX = 16
+
+
+def unverified(claimed: FlowId) -> FlowId:
+    """For calls whose signatures are not checked yet. The key that they name only divides the share of all those."""
+    key, queue, priority = claimed
+    return ("", f"{queue} {key}", priority) if key else claimed
+
+
+class Newcomers:
+    """``turns``: how many may join a backlog that is not low."""
+
+    def __init__(self, queue: FairQueue[Any]) -> None:
+        self.turns = 0.0
+        self._queue = queue
+        self._full: dict[FlowId, tuple[int, int]] = {}
+        """By the unverified flow: below how many calls it is low, and when it was last refused."""
+
+    def note_full(self, flow: FlowId, now_ms: int) -> None:
+        self._full[unverified(flow)] = min(1 + int(LOW_SHARE * self._calls(flow)), LOW_CALLS_MAX), now_ms
+
+    def take(self, flow: FlowId, count: int, now_ms: int) -> int:
+        """How many of them may try to wait. The others must be refused."""
+        low, refused_ms = self._full.get(unverified(flow), (0, 0))
+        if not low or now_ms - refused_ms >= REMEMBERED_MS or not (calls := self._calls(flow)):
+            return count
+        room, turns = max(0, low - calls), min(self.turns, TURNS_SAVED_MAX)
+        taken = min(count, room + int(turns))
+        self.turns = turns - max(0, taken - room)
+        if taken < count:
+            self._full[unverified(flow)] = low, now_ms
+        return taken
+
+    def low_calls(self, flow: FlowId) -> int:
+        return self._full.get(unverified(flow), (LOW_CALLS_MAX, 0))[0]
+
+    def forget(self, now_ms: int) -> None:
+        self._full = {flow: full for flow, full in self._full.items() if now_ms - full[1] < REMEMBERED_MS}
+
+    def _calls(self, flow: FlowId) -> int:
+        return sum(one.calls for one in map(self._queue.flows.get, {flow, unverified(flow)}) if one is not None)

@@ -1,0 +1,191 @@
+"""Reads and answers *parked* connections in bulk, without the event loop's transports. Linux only, and not for TLS.
+
+Model: a *pass* reads requests, has them sorted, and writes the answers. Each step is a short loop, which takes less
+CPU time than a callback per request. Passes get TIME_SHARE_MAX of the time. Beyond that, answers wait, and so their
+clients. Requests are still read, since they may be another caller's.
+Invariants: what is read is either answered here, or left in ``data`` when the connection is released. Answers keep
+their order. A parked connection holds one read or one answer, and ends at its deadline.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import select
+import time
+from collections import deque
+from collections.abc import Callable, Iterable
+
+from msgspec import Struct
+
+CAN_PARK = hasattr(select, "epoll")
+READ_BYTES_MAX = 16 * 1024
+READS_MAX, ANSWERS_MAX = 192, 160
+"""In a pass."""
+PAUSE_S = 0.03
+"""After a pass that has written the last answer. Requests gather meanwhile."""
+TIME_SHARE_MAX = 0.5
+STEP_S_MAX = 0.1
+"""A longer step has met a stall. Passes also catch up on no more than this."""
+SWEEP_S = 1.0
+
+
+class Parked(Struct, eq=False, kw_only=True):
+    """``descriptor``: non-blocking; -1 once it is closed. ``is_last``: the connection ends after ``answer``."""
+
+    descriptor: int
+    remote: str
+    caller: str | None = None
+    data: bytes = b""
+    answer: bytes = b""
+    is_last: bool = False
+    deadline_s: float = 0.0
+
+    def close(self) -> None:
+        raise NotImplementedError
+
+
+class Parking:
+    """``on_requests`` gets connections with ``data``. It must ``answer`` or ``release`` each."""
+
+    def __init__(self, first_head_s: float, idle_s: float) -> None:
+        self.on_requests: Callable[[list[Parked]], None] | None = None
+        self._first_head_s, self._idle_s = first_head_s, idle_s
+        self._loop = asyncio.get_running_loop()
+        self._watched: dict[int, Parked] = {}
+        self._unsorted: list[Parked] = []
+        self._unanswered: deque[Parked] = deque()
+        self._poll: select.epoll | None = None
+        self._next_step: asyncio.Handle | None = None
+        self._next_sweep: asyncio.Handle | None = None
+        self._due_s = 0.0
+
+    def read(self, connections: Iterable[Parked]) -> None:
+        """Those without data are watched until some comes."""
+        with_data = []
+        for connection in connections:
+            if connection.answer and not self._write(connection):  # its client has not waited for it
+                continue
+            try:
+                connection.data = connection.data or os.read(connection.descriptor, READ_BYTES_MAX)
+            except BlockingIOError:
+                connection.deadline_s = self._loop.time() + self._first_head_s
+                self._watch(connection)
+                continue
+            except OSError:
+                pass
+            if connection.data:
+                with_data.append(connection)
+            else:
+                self._end(connection)
+        if with_data and self.on_requests is not None:
+            self.on_requests(with_data)
+
+    def add(self, connection: Parked) -> None:
+        """Its ``data`` is sorted in the next pass."""
+        connection.deadline_s = self._loop.time() + self._idle_s
+        self._watch(connection)
+        self._unsorted.append(connection)
+        self._wake()
+
+    def answer(self, connections: list[Parked], answers: list[bytes], *, stay: bool) -> None:
+        """In the next pass, or this one. They are watched from now on."""
+        deadline_s, is_last = self._loop.time() + self._idle_s, not stay
+        for one, answer in zip(connections, answers, strict=True):
+            if one.descriptor < 0:
+                continue
+            one.data, one.answer, one.is_last, one.deadline_s = b"", answer, is_last, deadline_s
+            if one.descriptor not in self._watched:
+                self._watch(one)
+        self._unanswered += connections
+        self._wake()
+
+    def release(self, connection: Parked) -> None:
+        """Before the event loop takes over, or it is closed."""
+        if self._poll is not None and self._watched.pop(connection.descriptor, None) is not None:
+            self._poll.unregister(connection.descriptor)
+        if connection.answer:
+            self._write(connection)
+
+    def close(self) -> None:
+        """Ends all that are watched."""
+        for connection in list(self._watched.values()):
+            self._end(connection)
+        self._unsorted.clear()
+        self._unanswered.clear()
+        for timer in filter(None, (self._next_step, self._next_sweep)):
+            timer.cancel()
+        if self._poll is not None:
+            self._loop.remove_reader(self._poll.fileno())
+            self._poll.close()
+        self._poll = self._next_step = self._next_sweep = None
+
+    def _watch(self, connection: Parked) -> None:
+        try:
+            if self._poll is None:
+                self._poll, self._next_sweep = select.epoll(), self._loop.call_later(SWEEP_S, self._sweep)
+                self._wake()
+            self._poll.register(connection.descriptor, select.EPOLLIN)
+        except OSError:  # the kernel has no room for it
+            self._end(connection)
+        else:
+            self._watched[connection.descriptor] = connection
+
+    def _end(self, connection: Parked) -> None:
+        self.release(connection)
+        connection.close()
+
+    def _write(self, connection: Parked) -> bool:
+        """Returns whether it stays open. An answer fits the socket's buffer, unless the client does not read."""
+        answer, connection.answer = connection.answer, b""
+        try:
+            if os.write(connection.descriptor, answer) == len(answer) and not connection.is_last:
+                return True
+        except OSError:
+            pass
+        self._end(connection)
+        return False
+
+    def _wake(self) -> None:
+        if self._next_step is None and self._poll is not None:
+            self._loop.remove_reader(self._poll.fileno())
+            self._next_step = self._loop.call_soon(self._read_ready, self._poll)
+
+    def _read_ready(self, poll: select.epoll) -> None:
+        began_s = time.monotonic()
+        ready = [self._watched[descriptor] for descriptor, _ in poll.poll(0, READS_MAX)]
+        if self._unsorted:
+            ready = list(dict.fromkeys([one for one in self._unsorted if one.descriptor >= 0] + ready))
+            self._unsorted.clear()
+        if not ready and not self._unanswered:
+            self._next_step = None
+            self._loop.add_reader(poll.fileno(), self._wake)
+            return
+        self._next_step = self._loop.call_soon(self._write_some, poll, len(ready) >= READS_MAX)
+        self.read(ready)
+        self._charge(began_s)
+
+    def _write_some(self, poll: select.epoll, has_more_to_read: bool) -> None:
+        began_s, unanswered = time.monotonic(), self._unanswered
+        is_last = 0 < len(unanswered) <= ANSWERS_MAX and not has_more_to_read
+        for _ in range(min(len(unanswered), ANSWERS_MAX)):
+            if (connection := unanswered.popleft()).answer:
+                self._write(connection)
+        pause_s = max(self._charge(began_s), PAUSE_S if is_last else 0)
+        if pause_s > 0:
+            self._next_step = self._loop.call_later(pause_s, self._read_ready, poll)
+        else:
+            self._read_ready(poll)
+
+    def _charge(self, began_s: float) -> float:
+        """Returns how long passes must pause to stay within their share."""
+        now_s = time.monotonic()
+        self._due_s = max(self._due_s, began_s - STEP_S_MAX) + min(now_s - began_s, STEP_S_MAX) / TIME_SHARE_MAX
+        return self._due_s - now_s
+
+    def _sweep(self) -> None:
+        now_s, self._next_sweep = self._loop.time(), self._loop.call_later(SWEEP_S, self._sweep)
+        for connection in [one for one in self._watched.values() if one.deadline_s <= now_s]:
+            self._end(connection)
+        if not self._watched:
+            self.close()

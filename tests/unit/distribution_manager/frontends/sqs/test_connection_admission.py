@@ -1,0 +1,206 @@
+"""New and parked connections of a busy manager, over real sockets."""
+
+import asyncio
+import json
+import re
+import socket
+from contextlib import ExitStack
+from unittest.mock import Mock
+
+import pytest
+
+from distribution_manager.core.overload import load_shedding, newcomers
+from distribution_manager.core.overload.fair_queue import SENDS
+from distribution_manager.frontends.http import head_shapes, parking
+from distribution_manager.frontends.http.application import ConnectionBounds
+from distribution_manager.frontends.http.listener import Address, Listener
+from distribution_manager.frontends.http.server import HttpServer
+from distribution_manager.frontends.sqs import connection_admission
+from tests.unit.distribution_manager.frontends.sqs.test_admission import sqs, stored  # noqa: F401 - a fixture
+from tests.unit.distribution_manager.frontends.sqs.test_early_refusals import request
+
+pytestmark = pytest.mark.skipif(not parking.CAN_PARK, reason="needs epoll")
+FLOW = "a", "q", SENDS
+
+
+async def until(condition):
+    async with asyncio.timeout(30):
+        while not condition():  # noqa: ASYNC110
+            await asyncio.sleep(0.002)
+
+
+class Client:
+    def __init__(self, connection):
+        self.socket, self._unread = connection, b""
+        connection.setblocking(False)
+
+    async def status(self):
+        """None: the server has closed the connection."""
+        while not (found := re.match(rb"(?s).*?\r\n\r\n\{.*?\}", self._unread)):
+            if not (more := await asyncio.get_running_loop().sock_recv(self.socket, 4096)):
+                return None
+            self._unread += more
+        self.answer, self._unread = found[0].decode(), self._unread[found.end() :]
+        return int(self.answer[9:12])
+
+    async def call(self, *queue, **how):
+        self.socket.sendall(request(*queue, **how))
+        return await self.status()
+
+
+class Port:
+    def __init__(self, endpoint, stack):
+        self.sqs, self._stack, self.scheduler = endpoint, stack, endpoint.manager.core.cpu_scheduler
+        self.shedding, refusals = endpoint.manager.core.shedding, endpoint.application.refusals
+        self.server = HttpServer(endpoint.application, ConnectionBounds(), screen=refusals.takes)
+        self.listener = Listener(self.server, None, 30, self.server.free_connections)
+        connection_admission.ConnectionAdmission(endpoint.manager, self.server, refusals, True).attach(self.listener)
+
+    def connect(self, data=b""):
+        connection = self._stack.enter_context(socket.create_connection(self.listener.sockets[0].getsockname()))
+        connection.sendall(data)
+        return Client(connection)
+
+    def refuse(self):
+        self.shedding.refuse_early(FLOW, self.shedding.cpu)
+
+    async def hold(self, count):
+        """So many new connections wait, and the scheduler stands still until ``go_on``."""
+        self.scheduler.is_open = self.scheduler._overtakes = lambda *_: False
+        self.scheduler.next_round = lambda now_ms: now_ms + 1
+        clients = [self.connect(request(call=f"held-{number}")) for number in range(count)]
+        await until(lambda: self.scheduler.queue.calls == count)
+        return clients
+
+    def go_on(self):
+        del self.scheduler.is_open, self.scheduler._overtakes, self.scheduler.next_round
+
+
+@pytest.fixture
+async def port(sqs, monkeypatch):  # noqa: F811
+    """Key ``a`` has signed on the connection ``first``."""
+    monkeypatch.setattr(head_shapes, "_shapes", {})
+    monkeypatch.setattr(load_shedding, "REFUSED_EARLY_MS", 60_000)
+    monkeypatch.setattr(newcomers, "REMEMBERED_MS", 60_000)
+    sqs.check_head = Mock()
+    with ExitStack() as stack:
+        made = Port(sqs, stack)
+        await made.listener.bind(Address("127.0.0.1", 0), shared=False)
+        made.listener.start(1024)
+        made.first = made.connect()
+        assert await made.first.call("quiet", call="first") == 200
+        yield made
+        made.listener.close()
+        await made.server.shutdown(30)
+        assert made.server.count_connections() == 0
+
+
+@pytest.fixture(params=["new", "open"])
+async def parked(request, port):
+    port.refuse()
+    client = port.first if request.param == "open" else port.connect()
+    assert await client.call(call="parks") == 403
+    assert len(port.server.parking._watched) == len(port.server.connections) == 1
+    return client
+
+
+async def test_a_quiet_clients_new_connection_overtakes_those_of_a_flood(port):
+    flood = await port.hold(300)
+    quiet = [port.connect(request("quiet")), port.connect(request(key="b"))]
+    await until(lambda: port.scheduler.queue.calls == 302)
+    assert (len(port.server.connections), port.server.count_connections()) == (1, 303)
+    assert {key for key, _, _ in port.scheduler.queue.flows} == {""}
+    port.go_on()
+    assert {await client.status() for client in quiet + flood} == {200}
+    begun = sorted(port.sqs.log.successes, key=lambda one: one.request_id)[1:6]
+    assert {(one.key, one.queue) for one in begun} == {("a", "q"), ("a", "quiet"), ("b", "q")}
+
+
+async def test_a_call_that_has_waited_is_not_refused_at_its_turn_but_is_still_authorized(port):
+    (client,) = await port.hold(1)
+    stranger = port.connect(request(key="stranger"))
+    await until(lambda: port.scheduler.queue.calls == 2)
+    port.refuse()
+    port.go_on()
+    assert [await client.status(), await client.call(), await stranger.status()] == [200, 403, 403]
+    assert "AccessDenied" in stranger.answer
+    assert await stored(port.sqs) == 1
+
+
+async def test_a_waiting_call_is_dropped_if_its_client_hangs_up(port):
+    gone, stays = await port.hold(2)
+    gone.socket.close()
+    port.go_on()
+    assert await stays.status() == 200
+    assert await stored(port.sqs) == 1
+
+
+@pytest.mark.parametrize(("evicted_after_ms", "evicted"), [(60_000, 3), (-1, 0)])
+async def test_a_refusal_evicts_the_newest_waiting_connections(port, monkeypatch, evicted_after_ms, evicted):
+    monkeypatch.setattr(connection_admission, "EVICTED_AFTER_MS_MAX", evicted_after_ms)
+    held = await port.hold(12)
+    port.scheduler.newcomers.note_full(FLOW, port.sqs.manager.now().monotonic_ms)
+    assert await port.connect().call() == 403
+    port.go_on()
+    assert [await client.status() for client in held] == (12 - evicted) * [200] + evicted * [403]
+    assert (await stored(port.sqs), port.sqs.manager.core.env.refusals.total()) == (12 - evicted, 1 + evicted)
+
+
+async def test_refusals_of_a_parked_connection_are_logged_and_certain_as_others_are(port, parked):
+    assert [await parked.call(attempt=number) for number in (1, 2, 4)] == [403, 403, 503]
+    *_, last = records = list(port.sqs.log.overloads)
+    assert f"x-amzn-RequestId: {last.request_id}\r\n" in parked.answer
+    assert json.loads(parked.answer.partition("\r\n\r\n")[2])["message"] == last.text
+    assert (last.client, last.forwarded_for, last.queue) == ("127.0.0.1", "192.0.2.2", "q")
+    assert last.key == ("a" if parked is port.first else "")
+    assert len({one.request_id for one in records}) == port.sqs.manager.core.env.refusals.total() == 4
+    assert await stored(port.sqs) == 0
+
+
+@pytest.mark.parametrize("other", [{"queue": "quiet"}, {"key": "b"}, {"queue": "quiet", "size": 40_000}])
+async def test_other_flows_pass_on_a_parked_connection(parked, other):
+    assert [await parked.call(**other), await parked.call(call="2"), await parked.call(**other)] == [200, 403, 200]
+
+
+async def test_a_parked_connection_is_served_again_after_the_overload(port, parked):
+    port.shedding.refused_early.clear()
+    assert [await parked.call(call=call) for call in "12"] == [200, 200]
+
+
+async def test_a_request_in_pieces_is_not_lost(port, parked):
+    parked.socket.sendall(request("quiet")[:100])
+    await until(lambda: not port.server.parking._watched)
+    parked.socket.sendall(request("quiet")[100:] + request(call="next"))
+    assert [await parked.status(), await parked.status()] == [200, 403]
+
+
+async def test_a_delayed_refusal_is_written_before_the_next_answer(port, parked, monkeypatch):
+    monkeypatch.setattr(parking, "ANSWERS_MAX", 0)
+    parked.socket.sendall(request())
+    await until(lambda: port.server.parking._unanswered)
+    assert [await parked.call("quiet", call="next"), await parked.status()] == [403, 200]
+
+
+async def test_a_parked_connection_ends_when_its_client_hangs_up(port, parked):
+    before = port.server.count_connections()
+    parked.socket.close()
+    await until(lambda: port.server.count_connections() < before)
+
+
+async def test_a_parked_connection_ends_when_it_is_idle(port, parked):
+    port.server.parking._idle_s = 0
+    assert [await parked.call(), await parked.status()] == [403, None]
+
+
+async def test_at_the_connection_limit_a_refusal_ends_a_parked_connection(port, parked):
+    port.server.bounds = ConnectionBounds(connections_max=1)
+    assert [await parked.call(), await parked.status()] == [403, None]
+    assert "Connection: close" in parked.answer
+
+
+async def test_a_shutdown_ends_waiting_connections_and_executes_nothing_of_them(port):
+    (client,) = await port.hold(1)
+    await port.server.shutdown(30)
+    port.go_on()
+    await until(lambda: not port.scheduler.queue.calls)
+    assert (await client.status(), await stored(port.sqs)) == (None, 0)
