@@ -20,6 +20,7 @@ from distribution_manager.core.routing.request import Request
 from distribution_manager.core.routing.router import OnAnswer
 from distribution_manager.core.sharding.receive_dispatcher import NOTHING, Consumer, Dispatchers
 from shadowq.protocol.commands import FIRST_ATTEMPT, Batch, Recall, Recalled, Receive, Result, ShardKey, Summary
+from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
 
 
 class QueuePoll(Consumer):
@@ -104,8 +105,8 @@ class QueuePoll(Consumer):
     def _recall(self) -> None:
         """A client's retry first bars the earlier attempts in every shard, and takes over the messages that they got.
 
-        Of several shards, one that fails or is silent is left out. A retry that wants no new messages ends with that.
-        If all fail, so does the retry: this manager is cut off, and has barred nothing.
+        Of several shards, one that fails or is silent for SHARD_SILENT_MS is left out. A retry that wants no new
+        messages ends with that. If all fail, so does the retry: this manager is cut off, and has barred nothing.
         """
         queue, (key, origin) = self._spread_queue(), self._caller
         shards = [self._home] if queue is None else live_shards_with(queue, self._env.directory.hinted_shards(queue))
@@ -128,13 +129,23 @@ class QueuePoll(Consumer):
                 self._visit.ask()
             elif len(failed) == len(shards) or (queue is None and not isinstance(result, Recalled)):
                 self.end(request, verdict, result)
+            elif verdict is Verdict.EXPIRED:
+                self._env.later(HEARTBEAT_INTERVAL_MS, lambda: ask_again(request.shard))
+                return
             elif awaited == {request.shard}:
                 go_on(request)
             awaited.discard(request.shard)
 
-        for shard in shards:
+        def ask(shard: ShardKey) -> Request:
             recall = Recall(self._command.calls, self._command.attempt or FIRST_ATTEMPT)
-            sent = self._dispatchers.router.send(shard, recall, back, key=key, origin=origin)
+            return self._dispatchers.router.send(shard, recall, back, key=key, origin=origin)
+
+        def ask_again(shard: ShardKey) -> None:
+            if awaited and not self.ended:
+                ask(shard)
+
+        for shard in shards:
+            sent = ask(shard)
         if queue is not None:
             self._env.later(SHARD_SILENT_MS, lambda: go_on(sent))
 
