@@ -14,6 +14,7 @@ import msgspec
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import ADMISSION_WAIT_MS
 from distribution_manager.core.overload.fair_queue import FairQueue, FlowId, Waiter
+from distribution_manager.core.overload.newcomers import queue_of
 from distribution_manager.core.overload.quiet_clients import QuietClients
 from distribution_manager.core.overload.waiting_limits import WaitingBytes, WaitingCalls
 from shadowq.protocol.saturation import (
@@ -114,8 +115,8 @@ class LoadShedding:
     def _top_users(self, queues: list[FairQueue[Any]]) -> tuple[TopUser, ...]:
         costs = Counter[tuple[str, str]]()
         for queue in queues:
-            for (key, name, _), flow in queue.flows.items():
-                costs[key, name.partition(" ")[0]] += flow.cost
+            for flow in queue.flows.values():
+                costs[flow.id[0], queue_of(flow.id)] += flow.cost
         return tuple(
             TopUser(key, name if name in self._env.directory.queue_ids else "", cost / costs.total())
             for (key, name), cost in costs.most_common(TOP_USERS_MAX)

@@ -8,6 +8,7 @@ Invariant: a flow that has not lately been refused takes all newcomers.
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Any
 
 from distribution_manager.core.overload.fair_queue import FairQueue, FlowId
@@ -24,6 +25,11 @@ def unverified(claimed: FlowId) -> FlowId:
     return ("", f"{queue} {key}", priority) if key else claimed
 
 
+def queue_of(flow: FlowId) -> str:
+    """Also of an unverified flow."""
+    return flow[1].partition(" ")[0]
+
+
 class Newcomers:
     """``turns``: how many may join a backlog that is not low."""
 
@@ -31,28 +37,28 @@ class Newcomers:
         self.turns = 0.0
         self._queue = queue
         self._full: dict[FlowId, tuple[int, int]] = {}
-        """By the unverified flow: below how many calls it is low, and when it was last refused."""
+        """Below how many calls each is low, and when it was last refused."""
 
     def note_full(self, flow: FlowId, now_ms: int) -> None:
-        self._full[unverified(flow)] = min(1 + int(LOW_SHARE * self._calls(flow)), LOW_CALLS_MAX), now_ms
+        self._full[flow] = min(1 + int(LOW_SHARE * self._calls([flow])), LOW_CALLS_MAX), now_ms
 
-    def take(self, flow: FlowId, count: int, now_ms: int) -> int:
-        """How many of them may try to wait. The others must be refused."""
-        low, refused_ms = self._full.get(unverified(flow), (0, 0))
-        if not low or now_ms - refused_ms >= REMEMBERED_MS or not (calls := self._calls(flow)):
+    def take(self, flows: Collection[FlowId], count: int, now_ms: int) -> int:
+        """How many of them may try to wait. ``flows``: where their calls would, now or later."""
+        full = [flow for flow in flows if flow in self._full and now_ms - self._full[flow][1] < REMEMBERED_MS]
+        if not full or not (calls := self._calls(flows)):
             return count
-        room, turns = max(0, low - calls), min(self.turns, TURNS_SAVED_MAX)
+        room, turns = max(0, max(map(self.low_calls, full)) - calls), min(self.turns, TURNS_SAVED_MAX)
         taken = min(count, room + int(turns))
         self.turns = turns - max(0, taken - room)
-        if taken < count:
-            self._full[unverified(flow)] = low, now_ms
+        for flow in full if taken < count else ():
+            self._full[flow] = self.low_calls(flow), now_ms
         return taken
 
     def low_calls(self, flow: FlowId) -> int:
-        return self._full.get(unverified(flow), (LOW_CALLS_MAX, 0))[0]
+        return self._full.get(flow, (LOW_CALLS_MAX, 0))[0]
 
     def forget(self, now_ms: int) -> None:
         self._full = {flow: full for flow, full in self._full.items() if now_ms - full[1] < REMEMBERED_MS}
 
-    def _calls(self, flow: FlowId) -> int:
-        return sum(one.calls for one in map(self._queue.flows.get, {flow, unverified(flow)}) if one is not None)
+    def _calls(self, flows: Collection[FlowId]) -> int:
+        return sum(one.calls for one in map(self._queue.flows.get, flows) if one is not None)

@@ -271,9 +271,12 @@ class HttpConnection(asyncio.Protocol):
             self._end()
 
     def close_if_idle(self) -> None:
-        """A new connection stays: its first request is on its way, and clients do not expect it to be closed."""
+        """A new connection stays: its first request is on its way, and clients do not expect it to be closed.
+
+        So does a parked one, whose request may be unread.
+        """
         busy = self._running is not None or self._exchanges or self._unread or self._reader.bytes_held
-        if self._last_status and not (busy or self._ending):
+        if self._last_status and not (busy or self._ending or self._parked):
             self._end()
 
     def park(self, data: bytes) -> bool:

@@ -13,7 +13,7 @@ import asyncio
 import os
 import select
 import time
-from collections import deque
+from collections import OrderedDict
 from collections.abc import Callable, Iterable
 
 from msgspec import Struct
@@ -54,7 +54,7 @@ class Parking:
         self._loop = asyncio.get_running_loop()
         self._watched: dict[int, Parked] = {}
         self._unsorted: list[Parked] = []
-        self._unanswered: deque[Parked] = deque()
+        self._unanswered: OrderedDict[Parked, None] = OrderedDict()
         self._poll: select.epoll | None = None
         self._next_step: asyncio.Handle | None = None
         self._next_sweep: asyncio.Handle | None = None
@@ -95,9 +95,9 @@ class Parking:
             if one.descriptor < 0:
                 continue
             one.data, one.answer, one.is_last, one.deadline_s = b"", answer, is_last, deadline_s
+            self._unanswered[one] = None
             if one.descriptor not in self._watched:
                 self._watch(one)
-        self._unanswered += connections
         self._wake()
 
     def release(self, connection: Parked) -> None:
@@ -167,11 +167,11 @@ class Parking:
 
     def _write_some(self, poll: select.epoll, has_more_to_read: bool) -> None:
         began_s, unanswered = time.monotonic(), self._unanswered
-        is_last = 0 < len(unanswered) <= ANSWERS_MAX and not has_more_to_read
+        finishes = 0 < len(unanswered) <= ANSWERS_MAX and not has_more_to_read
         for _ in range(min(len(unanswered), ANSWERS_MAX)):
-            if (connection := unanswered.popleft()).answer:
+            if (connection := unanswered.popitem(last=False)[0]).answer:
                 self._write(connection)
-        pause_s = max(self._charge(began_s), PAUSE_S if is_last else 0)
+        pause_s = max(self._charge(began_s), PAUSE_S if finishes else 0)
         if pause_s > 0:
             self._next_step = self._loop.call_later(pause_s, self._read_ready, poll)
         else:

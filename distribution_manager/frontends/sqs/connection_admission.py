@@ -31,6 +31,8 @@ from shadowq.protocol.saturation import Bottleneck
 OPENED_AT_ONCE_MAX = 16
 """In an iteration of the event loop, without a turn in the fair queue."""
 SHAPES_TRIED_MAX = 4
+CLAIMED_FLOWS_MAX = 128
+"""Further ones wait by their address. Otherwise, made-up names would give each connection a share."""
 EVICTED_PER_REFUSAL, EVICTED_AFTER_MS_MAX = 3, 700
 """A flood looks like a burst at first, and thousands of its connections wait by then. To open them all would take
 seconds. So with each refusal, some of the newest are refused, too, if that is still a quick answer."""
@@ -77,17 +79,21 @@ class ConnectionAdmission:
             self._let_in(connection, None)
         refused = []
         for kind, calls in by_kind.items():
-            refused += self._let_in_some(kind.flow, calls)
+            new = calls
+            if kind.key and (signed := [call for call in calls if call[0].caller]):
+                refused += self._let_in_some(kind.flow, {kind.flow}, signed)
+                new = [call for call in calls if not call[0].caller]
+            refused += self._let_in_some(kind.flow, {kind.flow, unverified(kind.flow)}, new)
         if refused:
             self._shedding.count_refusal(self._shedding.cpu, len(refused))
             self._refuse(refused, self._shedding.cpu)
 
-    def _let_in_some(self, flow: FlowId, calls: list[Skimmed[Parked]]) -> list[Skimmed[Parked]]:
-        """Returns the calls to refuse."""
+    def _let_in_some(self, flow: FlowId, counted: set[FlowId], calls: list[Skimmed[Parked]]) -> list[Skimmed[Parked]]:
+        """Returns the calls to refuse. ``counted``: the flows whose backlog decides."""
         if self._shedding.refuses_early(flow) is self._shedding.cpu:
             count = 0
         else:
-            count = self._scheduler.newcomers.take(flow, len(calls), self.driver.core.env.now.monotonic_ms)
+            count = self._scheduler.newcomers.take(counted, len(calls), self.driver.core.env.now.monotonic_ms)
         evicted = self._evict(flow, EVICTED_PER_REFUSAL * (len(calls) - count)) if flow in self._waiting else []
         for call in calls[:count]:
             self._let_in(call[0], call)
@@ -96,7 +102,7 @@ class ConnectionAdmission:
     def _evict(self, flow: FlowId, count_max: int) -> list[Skimmed[Parked]]:
         waiting, evicted = self._waiting[flow], []
         since_ms = self.driver.core.env.now.monotonic_ms - EVICTED_AFTER_MS_MAX
-        for _ in range(min(count_max, len(waiting) - self._scheduler.newcomers.low_calls(flow))):
+        for _ in range(min(count_max, len(waiting) - self._scheduler.newcomers.low_calls(unverified(flow)))):
             ticket, call = next(reversed(waiting.values()))
             if ticket.waiter is None or ticket.waiter.since_ms < since_ms:
                 break
@@ -111,12 +117,17 @@ class ConnectionAdmission:
             connection.connection.unpark(connection.data)
             return
         assert isinstance(connection, NewConnection)
+        if call is not None and call[1].flow not in self._waiting and len(self._waiting) >= CLAIMED_FLOWS_MAX:
+            call = None
         flow: FlowId
         if call is None:
             flow, cost = ("", connection.remote, OTHERS), HANDSHAKE_COST * connection.is_secure
+            if not self._scheduler.queue.has_room(flow):
+                connection.close()
+                return
         else:
             flow, cost = unverified(call[1].flow), undecoded_cost(call[1].operation, len(connection.data))
-        ticket = Ticket(partial(self._on_turn, connection, call), len(connection.data), refusable=call is not None)
+        ticket = Ticket(partial(self._on_turn, connection, call), 0, refusable=call is not None)
         if call is not None:
             self._waiting[call[1].flow][connection] = ticket, call
         self.driver.enqueue(ticket, flow, CONNECTION_COST + cost, is_new=lambda: False)

@@ -52,10 +52,11 @@ def test_a_deep_backlog_is_paced_without_a_quiet_call(calls, is_paced):
 def test_the_time_for_a_bursts_connections_counts_as_capacity(drains_s, is_refused):
     """A call takes 2 ms, and accepting its connection 0.5 ms."""
     manager, now_ms = Manager(), 0
-    for _ in range(drains_s * 500 // 250):
+    manager.shedding.quiet_clients.exist = True
+    for _ in range(drains_s * 500 // 300):
         served = manager.turns.count(None)
-        manager.round(now_ms, 250, 250, 4 * ACCEPT_COST)
-        now_ms += 125 + 2 * (manager.turns.count(None) - served)
+        manager.round(now_ms, 300, 300, 4 * ACCEPT_COST)
+        now_ms += 150 + 2 * (manager.turns.count(None) - served)
     assert any(manager.turns) == is_refused
 
 

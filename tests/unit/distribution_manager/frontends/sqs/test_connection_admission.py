@@ -64,11 +64,11 @@ class Port:
     def refuse(self):
         self.shedding.refuse_early(FLOW, self.shedding.cpu)
 
-    async def hold(self, count):
+    async def hold(self, count, queue="q"):
         """So many new connections wait, and the scheduler stands still until ``go_on``."""
         self.scheduler.is_open = self.scheduler._overtakes = lambda *_: False
         self.scheduler.next_round = lambda now_ms: now_ms + 1
-        clients = [self.connect(request(call=f"held-{number}")) for number in range(count)]
+        clients = [self.connect(request(queue.format(number), call=f"held-{number}")) for number in range(count)]
         await until(lambda: self.scheduler.queue.calls == count)
         return clients
 
@@ -139,7 +139,7 @@ async def test_a_waiting_call_is_dropped_if_its_client_hangs_up(port):
 async def test_a_refusal_evicts_the_newest_waiting_connections(port, monkeypatch, evicted_after_ms, evicted):
     monkeypatch.setattr(connection_admission, "EVICTED_AFTER_MS_MAX", evicted_after_ms)
     held = await port.hold(12)
-    port.scheduler.newcomers.note_full(FLOW, port.sqs.manager.now().monotonic_ms)
+    port.scheduler.newcomers.note_full(newcomers.unverified(FLOW), port.sqs.manager.now().monotonic_ms)
     assert await port.connect().call() == 403
     port.go_on()
     assert [await client.status() for client in held] == (12 - evicted) * [200] + evicted * [403]
@@ -204,3 +204,41 @@ async def test_a_shutdown_ends_waiting_connections_and_executes_nothing_of_them(
     port.go_on()
     await until(lambda: not port.scheduler.queue.calls)
     assert (await client.status(), await stored(port.sqs)) == (None, 0)
+
+
+async def test_a_client_that_does_not_wait_for_its_refusals_piles_none_up(port, parked, monkeypatch):
+    monkeypatch.setattr(parking, "ANSWERS_MAX", 0)
+    parked.socket.sendall(request())
+    await until(lambda: port.server.parking._unanswered)
+    assert [await parked.call() for _ in range(3)] == 3 * [403]
+    assert len(port.server.parking._unanswered) == 1
+
+
+async def test_made_up_names_get_a_bounded_number_of_shares(port, monkeypatch):
+    monkeypatch.setattr(connection_admission, "CLAIMED_FLOWS_MAX", 4)
+    held = await port.hold(20, "made-up-{}")
+    assert len(port.scheduler.queue.flows) == 5
+    port.go_on()
+    assert {await client.status() for client in held} == {400}
+
+
+async def test_unverified_calls_do_not_get_a_signed_connection_refused(port):
+    port.refuse()
+    assert await port.first.call() == 403
+    port.shedding.refused_early.clear()
+    held = await port.hold(12)
+    port.scheduler.newcomers.note_full(newcomers.unverified(FLOW), port.sqs.manager.now().monotonic_ms)
+    port.first.socket.sendall(request(call="signed"))
+    await until(lambda: FLOW in port.scheduler.queue.flows)
+    port.go_on()
+    assert {await client.status() for client in (port.first, *held)} == {200}
+
+
+async def test_one_address_cannot_fill_all_connections_with_waiting_ones(port):
+    await port.hold(0)
+    port.shedding.waiting_calls.connections_max = 10
+    clients = [port.connect(b"GET") for _ in range(10)]
+    assert await clients[-1].status() is None
+    assert port.scheduler.queue.calls == 8
+    port.go_on()
+    await until(lambda: len(port.server.connections) == 9)
