@@ -33,7 +33,7 @@ REFUSAL_CREDIT = 0.2
 CREDIT_ROUNDS_MAX = 4
 """Refusals take time, too, and a manager might do nothing else. So each adds this share of its cost to the next round.
 With more, rounds would grow without end, and clients would open ever more connections."""
-ACCEPT_COST, CONNECTION_COST, HANDSHAKE_COST = 3 * KIB, 10 * KIB, 80 * KIB
+ACCEPT_COST, CONNECTION_COST, HANDSHAKE_COST = 3 * KIB, 10 * KIB, 160 * KIB
 """To accept a connection and let it wait; to open it; for TLS."""
 SLOW_SHARE = 1 / 8
 """Of ROUND_COST, while the loop is falling behind."""

@@ -20,9 +20,10 @@ from distribution_manager.core.overload.waiting_limits import WaitingCalls
 
 T = TypeVar("T")
 
-DELETES, RECEIVES, SENDS, OTHERS, BACKGROUND = range(5)
-"""The priorities. A delete must not wait behind its consumer's receives, or its message's timeout would end."""
-WEIGHTS = (4.0, 4.0, 1.0, 1.0, 0.25)
+DELETES, RECEIVES, SENDS, OTHERS, BACKGROUND, CONNECTIONS = range(6)
+"""The priorities. A delete must not wait behind its consumer's receives, or its message's timeout would end.
+A flow of CONNECTIONS has a client's address in place of a queue. Their calls cannot be refused until they are open."""
+WEIGHTS = (4.0, 4.0, 1.0, 1.0, 0.25, 4.0)
 
 SAMPLE_MS = 200
 SAMPLES_MIN = 3

@@ -14,7 +14,7 @@ import msgspec
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import ADMISSION_WAIT_MS
 from distribution_manager.core.overload.fair_queue import FairQueue, FlowId, Waiter
-from distribution_manager.core.overload.newcomers import queue_of
+from distribution_manager.core.overload.newcomers import user_of
 from distribution_manager.core.overload.quiet_clients import QuietClients
 from distribution_manager.core.overload.waiting_limits import WaitingBytes, WaitingCalls
 from shadowq.protocol.saturation import (
@@ -116,7 +116,7 @@ class LoadShedding:
         costs = Counter[tuple[str, str]]()
         for queue in queues:
             for flow in queue.flows.values():
-                costs[flow.id[0], queue_of(flow.id)] += flow.cost
+                costs[user_of(flow.id)] += flow.cost
         return tuple(
             TopUser(key, name if name in self._env.directory.queue_ids else "", cost / costs.total())
             for (key, name), cost in costs.most_common(TOP_USERS_MAX)

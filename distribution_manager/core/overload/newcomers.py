@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any
 
-from distribution_manager.core.overload.fair_queue import FairQueue, FlowId
+from distribution_manager.core.overload.fair_queue import CONNECTIONS, FairQueue, FlowId
 
 LOW_SHARE, LOW_CALLS_MAX = 1 / 4, 512
 """A backlog is low below this share of the calls that it had when it was full."""
@@ -25,9 +25,13 @@ def unverified(claimed: FlowId) -> FlowId:
     return ("", f"{queue} {key}", priority) if key else claimed
 
 
-def queue_of(flow: FlowId) -> str:
-    """Also of an unverified flow."""
-    return flow[1].partition(" ")[0]
+def user_of(flow: FlowId) -> tuple[str, str]:
+    """Its key and its queue, for reports."""
+    key, name, priority = flow
+    if priority == CONNECTIONS:
+        return f"unknown (new connections from {name})", ""
+    queue, _, claimed = name.partition(" ")
+    return (f"{claimed} (unverified)", queue) if claimed.isalnum() and not key else (key, name)
 
 
 class Newcomers:

@@ -46,20 +46,17 @@ class NewConnection(Parked):
         return self.descriptor < 0 or peer_has_closed(self.descriptor)
 
     def open(self, protocol: Callable[[], asyncio.Protocol]) -> None:
-        self.listener.unopened.remove(self)
-        self.listener.open(self.socket, protocol)
+        self.listener.open(self, protocol)
 
     def close(self) -> None:
-        self.listener.unopened.discard(self)
-        self.descriptor = -1
-        self.socket.close()
+        self.listener.drop(self)
 
 
 class Listener:
     """``bind``, ``start``, ``close``. The first two raise OSError. Before ``start``, connections are refused.
 
-    ``free``: how many more connections the server takes. Unfinished TLS handshakes count against that, and the oldest
-    gives way to a new one, so that stalled ones keep nobody out.
+    ``free``: how many more connections the server takes, beyond the ``unopened``. Unfinished TLS handshakes count
+    against that, and the oldest gives way to a new one, so that stalled ones keep nobody out.
     """
 
     def __init__(
@@ -79,7 +76,9 @@ class Listener:
         self._handshake_s = None if tls is None else handshake_s
         self._opening: dict[socket.socket, asyncio.Task[None]] = {}
         self._free = free
-        self._handshakes: OrderedDict[socket.socket, None] = OrderedDict()
+        self._handshakes: OrderedDict[socket.socket, NewConnection] = OrderedDict()
+        self._silent: dict[NewConnection, asyncio.TimerHandle] = {}
+        self._greeted: list[NewConnection] = []
         self._failing = False
 
     async def bind(self, address: Address, *, shared: bool) -> None:
@@ -102,6 +101,8 @@ class Listener:
         for listening in sockets:
             self._loop.remove_reader(listening.fileno())
             listening.close()
+        for connection in list(self._silent):
+            connection.close()
 
     def _watch(self, listening: socket.socket) -> None:
         if listening in self.sockets:
@@ -126,24 +127,56 @@ class Listener:
             self._loop.remove_reader(listening.fileno())
             self._loop.call_later(PAUSE_AFTER_ERROR_S, self._watch, listening)
         self.unopened.update(accepted)
-        (self.on_accepted if accepted and room > 0 else self._open_all)(accepted)
+        if not is_secure:
+            (self.on_accepted if accepted and room > 0 else self._open_all)(accepted)
+            return
+        for connection in accepted:
+            self._handshakes[connection.socket] = connection
+            self._silent[connection] = self._loop.call_later(self._handshake_s or 0, connection.close)
+            self._loop.add_reader(connection.descriptor, self._hello_came, connection)
+            if room <= 0:
+                self._end_oldest_handshake()
+
+    def _hello_came(self, connection: NewConnection) -> None:
+        """If TLS connections were opened earlier, thousands of handshakes could fall into one round."""
+        self._stop_waiting(connection)
+        if not self._greeted:
+            self._loop.call_soon(self._pass_on_greeted)
+        self._greeted.append(connection)
+
+    def _pass_on_greeted(self) -> None:
+        greeted, self._greeted = [one for one in self._greeted if one in self.unopened], []
+        if greeted:
+            self.on_accepted(greeted)
+
+    def _stop_waiting(self, connection: NewConnection) -> None:
+        if (timer := self._silent.pop(connection, None)) is not None:
+            timer.cancel()
+            self._loop.remove_reader(connection.descriptor)
 
     def _open_all(self, accepted: list[NewConnection]) -> None:
         for connection in accepted:
             connection.open(self._accept)
 
-    def open(self, connection: socket.socket, protocol: Callable[[], asyncio.Protocol]) -> None:
-        self._opening[connection] = self._loop.create_task(self._open(connection, protocol))
-        if self._tls is not None:
-            self._handshakes[connection] = None
-            if len(self._handshakes) > self._free():
-                self._end_oldest_handshake()
+    def open(self, connection: NewConnection, protocol: Callable[[], asyncio.Protocol]) -> None:
+        self.unopened.remove(connection)
+        self._opening[connection.socket] = self._loop.create_task(self._open(connection.socket, protocol))
+
+    def drop(self, connection: NewConnection) -> None:
+        self._stop_waiting(connection)
+        self.unopened.discard(connection)
+        self._handshakes.pop(connection.socket, None)
+        connection.descriptor = -1
+        connection.socket.close()
 
     def _end_oldest_handshake(self) -> None:
-        """It fails as if the client had hung up, and its transport closes the socket."""
-        oldest, _ = self._handshakes.popitem(last=False)
-        with contextlib.suppress(OSError):
-            oldest.shutdown(socket.SHUT_RDWR)
+        """One that has begun fails as if the client had hung up, and its transport closes the socket."""
+        oldest, connection = self._handshakes.popitem(last=False)
+        if connection in self.unopened:
+            connection.close()
+        else:
+            with contextlib.suppress(OSError):
+                oldest.shutdown(socket.SHUT_RDWR)
 
     async def _open(self, connection: socket.socket, protocol: Callable[[], asyncio.Protocol]) -> None:
         try:

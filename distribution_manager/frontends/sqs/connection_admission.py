@@ -15,7 +15,7 @@ from functools import partial
 from operator import attrgetter
 
 from distribution_manager.core.overload.cpu_scheduler import CONNECTION_COST, HANDSHAKE_COST, Ticket
-from distribution_manager.core.overload.fair_queue import OTHERS, FlowId
+from distribution_manager.core.overload.fair_queue import CONNECTIONS, FlowId
 from distribution_manager.core.overload.newcomers import unverified
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.frontends.http.client_connection import HttpConnection, PausedConnection
@@ -50,6 +50,7 @@ class ConnectionAdmission:
         self._shapes: deque[HeadShape] = deque(maxlen=SHAPES_TRIED_MAX)
         self._waiting: dict[FlowId, dict[Parked, tuple[Ticket, Skimmed[Parked]]]] = defaultdict(dict)
         """New connections, by the flows that they claim."""
+        self._by_address: dict[str, deque[tuple[NewConnection, Ticket]]] = defaultdict(deque)
 
     def attach(self, listener: Listener) -> None:
         listener.on_accepted, self.server.unopened = self._admit, listener.unopened
@@ -65,7 +66,7 @@ class ConnectionAdmission:
             self.server.parking.read(accepted)
         else:
             for connection in accepted:
-                self._let_in(connection, None)
+                self._wait_by_address(connection)
 
     def _sort(self, connections: list[Parked]) -> None:
         self.driver.enter()
@@ -117,32 +118,52 @@ class ConnectionAdmission:
             connection.connection.unpark(connection.data)
             return
         assert isinstance(connection, NewConnection)
-        if call is not None and call[1].flow not in self._waiting and len(self._waiting) >= CLAIMED_FLOWS_MAX:
-            call = None
-        flow: FlowId
-        if call is None:
-            flow, cost = ("", connection.remote, OTHERS), HANDSHAKE_COST * connection.is_secure
-            if not self._scheduler.queue.has_room(flow):
-                connection.close()
-                return
+        if call is not None and (call[1].flow in self._waiting or len(self._waiting) < CLAIMED_FLOWS_MAX):
+            self._wait_with_call(connection, call)
         else:
-            flow, cost = unverified(call[1].flow), undecoded_cost(call[1].operation, len(connection.data))
-        ticket = Ticket(partial(self._on_turn, connection, call), 0, refusable=call is not None)
-        if call is not None:
-            self._waiting[call[1].flow][connection] = ticket, call
-        self.driver.enqueue(ticket, flow, CONNECTION_COST + cost, is_new=lambda: False)
+            self._wait_by_address(connection)
 
-    def _on_turn(self, connection: NewConnection, call: Skimmed[Parked] | None, refusal: Bottleneck | None) -> None:
-        if call is not None:
-            del self._waiting[flow := call[1].flow][connection]
-            if not self._waiting[flow]:
-                del self._waiting[flow]
-        if call is not None and refusal is not None:
+    def _wait_with_call(self, connection: NewConnection, call: Skimmed[Parked]) -> None:
+        ticket, (_, kind, _, _) = Ticket(partial(self._on_calls_turn, connection, call), 0), call
+        self._waiting[kind.flow][connection] = ticket, call
+        cost = CONNECTION_COST + undecoded_cost(kind.operation, len(connection.data))
+        self.driver.enqueue(ticket, unverified(kind.flow), cost, is_new=lambda: False)
+
+    def _on_calls_turn(self, connection: NewConnection, call: Skimmed[Parked], refusal: Bottleneck | None) -> None:
+        del self._waiting[flow := call[1].flow][connection]
+        if not self._waiting[flow]:
+            del self._waiting[flow]
+        if refusal is not None:
             self._refuse([call], refusal)
-        elif connection.has_hung_up():
-            connection.close()
         else:
-            connection.open(partial(HttpConnection, self.server, connection.data, has_turn=call is not None))
+            self._open(connection, has_turn=True)
+
+    def _wait_by_address(self, connection: NewConnection) -> None:
+        flow = "", connection.remote, CONNECTIONS
+        if not self._scheduler.queue.has_room(flow):
+            connection.close()
+            return
+        ticket = Ticket(partial(self._on_addresses_turn, connection.remote), 0, refusable=False)
+        self._by_address[connection.remote].append((connection, ticket))
+        self.driver.enqueue(ticket, flow, CONNECTION_COST + HANDSHAKE_COST * connection.is_secure, is_new=lambda: False)
+
+    def _on_addresses_turn(self, address: str, _refusal: Bottleneck | None) -> None:
+        """Connections whose clients have given up take no turn."""
+        waiting = self._by_address[address]
+        while waiting:
+            connection, ticket = waiting.popleft()
+            self._scheduler.withdraw(ticket)
+            if self._open(connection, has_turn=False):
+                break
+        if not waiting:
+            del self._by_address[address]
+
+    def _open(self, connection: NewConnection, *, has_turn: bool) -> bool:
+        if connection.has_hung_up():
+            connection.close()
+            return False
+        connection.open(partial(HttpConnection, self.server, connection.data, has_turn=has_turn))
+        return True
 
     def _refuse(self, calls: list[Skimmed[Parked]], bottleneck: Bottleneck) -> None:
         stay = self.server.keeps_refused() and not self.server.turns_away

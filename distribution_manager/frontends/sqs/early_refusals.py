@@ -112,8 +112,10 @@ class EarlyRefusals:
 
     def _logged(self, bottleneck: Bottleneck, unix_s: float, *call: Any) -> RequestRecord:
         is_certain, number, kind, client, key, forwarded_for = call
+        _, logged = json_refusal(bottleneck, is_certain)
         return replace(
-            json_refusal(bottleneck, is_certain)[1],
+            logged,
+            text=f"{logged.text} Unverified key: {kind.key}" if kind.key and not key else logged.text,
             request_id=request_id_of(self._request_prefix, number),
             client=client,
             unix_s=unix_s,

@@ -2,8 +2,8 @@
 
 import pytest
 
-from distribution_manager.core.overload.fair_queue import SENDS, FairQueue, Waiter
-from distribution_manager.core.overload.newcomers import REMEMBERED_MS, TURNS_SAVED_MAX, Newcomers
+from distribution_manager.core.overload.fair_queue import CONNECTIONS, SENDS, FairQueue, Waiter
+from distribution_manager.core.overload.newcomers import REMEMBERED_MS, TURNS_SAVED_MAX, Newcomers, unverified, user_of
 from distribution_manager.core.overload.waiting_limits import WaitingCalls
 
 FLOW = "key", "q", SENDS
@@ -35,3 +35,8 @@ def test_other_flows_and_later_bursts_are_not_limited():
     newcomers = after_100_calls_filled_it()
     assert newcomers.take([("other key", "q", SENDS)], 10, 0) == 10
     assert [newcomers.take([FLOW], 10, REMEMBERED_MS * share) for share in (0.75, 1.5, 2.5)] == [0, 0, 10]
+
+
+def test_reports_name_who_opens_connections():
+    users = [user_of(flow) for flow in (FLOW, unverified(FLOW), ("", "::1", CONNECTIONS))]
+    assert users == [("key", "q"), ("key (unverified)", "q"), ("unknown (new connections from ::1)", "")]

@@ -24,7 +24,12 @@ class Kept(asyncio.Protocol):
 def with_listener(test, tls=None, handshake_s=30.0, connections_max=1000):
     async def run():
         transports = []
-        listener = Listener(lambda: Kept(transports), tls, handshake_s, lambda: connections_max - len(transports))
+        listener = Listener(
+            lambda: Kept(transports),
+            tls,
+            handshake_s,
+            lambda: connections_max - len(transports) - len(listener.unopened),
+        )
         await listener.bind(Address("127.0.0.1", 0), shared=False)
         address = listener.sockets[0].getsockname()
         with ExitStack() as stack:
@@ -143,3 +148,18 @@ def test_handshakes_count_as_connections_and_the_oldest_gives_way(tls, tmp_path,
 
     with_listener(test, tls, handshake_s=3600, connections_max=1)
     assert not caplog.text
+
+
+def test_a_tls_connection_asks_for_its_turn_only_when_its_handshake_can_begin(tls):
+    async def test(listener, connect, transports):
+        listener.start(128)
+        asked = asyncio.Queue()
+        listener.on_accepted = asked.put_nowait
+        _, speaking = connect(), connect()
+        speaking.sendall(b"\x16")
+        (connection,) = await asked.get()
+        assert connection.socket.getpeername() == speaking.getsockname()
+        assert len(listener.unopened) == 2
+        connection.close()
+
+    with_listener(test, tls)

@@ -150,9 +150,9 @@ async def test_refusals_of_a_parked_connection_are_logged_and_certain_as_others_
     assert [await parked.call(attempt=number) for number in (1, 2, 4)] == [403, 403, 503]
     *_, last = records = list(port.sqs.log.overloads)
     assert f"x-amzn-RequestId: {last.request_id}\r\n" in parked.answer
-    assert json.loads(parked.answer.partition("\r\n\r\n")[2])["message"] == last.text
+    text = json.loads(parked.answer.partition("\r\n\r\n")[2])["message"]
     assert (last.client, last.forwarded_for, last.queue) == ("127.0.0.1", "192.0.2.2", "q")
-    assert last.key == ("a" if parked is port.first else "")
+    assert (last.key, last.text) == (("a", text) if parked is port.first else ("", f"{text} Unverified key: a"))
     assert len({one.request_id for one in records}) == port.sqs.manager.core.env.refusals.total() == 4
     assert await stored(port.sqs) == 0
 
@@ -242,3 +242,17 @@ async def test_one_address_cannot_fill_all_connections_with_waiting_ones(port):
     assert port.scheduler.queue.calls == 8
     port.go_on()
     await until(lambda: len(port.server.connections) == 9)
+
+
+async def test_abandoned_connections_take_no_turn(port):
+    await port.hold(0)
+    *gone, stays = [port.connect(request()[:10]) for _ in range(5)]
+    await until(lambda: port.scheduler.queue.calls == 5)
+    for client in gone:
+        client.socket.close()
+    port.scheduler.queue.pop = Mock(wraps=port.scheduler.queue.pop)
+    port.go_on()
+    await until(lambda: len(port.server.connections) == port.server.count_connections() == 2)
+    assert port.scheduler.queue.pop.call_count == 1
+    stays.socket.sendall(request()[10:])
+    assert await stays.status() == 200
