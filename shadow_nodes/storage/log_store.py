@@ -57,13 +57,15 @@ from shadow_nodes.storage.transitions import after_write, check_erase
 from shadow_nodes.storage.write_buffer import Projection, Unfolded
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.errors import CorruptError, DamagedError, IncompleteError, NoRoomError, UnreadableError
-from shadowq.protocol.limits import KIB, MIB
+from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import LOG_START, NO_TOKEN, Position, Token
 
-UNFOLDED_BYTES_MAX = 768 * KIB
+UNFOLDED_BYTES_MAX = 2 * MIB
 """Changes of rows that wait in memory. More are folded before the next write, which waits for that."""
-LONE_SHARD_FACTOR = 3
-"""Larger folds cost less per row. If only one shard is being written, they delay no other."""
+QUIET_SHARE = 1 / 16
+FOLD_SHARE_PER_SHARD, FOLD_SHARE_MAX = 1 / 16, 3 / 8
+"""A shard is quiet if it has written less than QUIET_SHARE of another's bytes since the last fold. For its sake, folds
+shrink to a share of their size. They then cost more per row, the more so with many shards."""
 UNFOLDED_SHARDS_MAX = 2_000
 """The same for shards that have changed: a fold writes the record of each."""
 DEAD_BYTES_MAX = 128 * MIB
@@ -395,6 +397,7 @@ class LogStore:
         for entry in write.entries:
             shard.places.add(Position(entry.epoch, entry.seq, entry.attempt), place, len(entry.data))
             place = place_after(place, len(entry.data))
+            unfolded.logged_bytes += len(entry.data)
         if write.checkpoint is not None:
             changes = write.checkpoint.changes
             with self._database.guarding("reading the log"):
@@ -429,9 +432,13 @@ class LogStore:
 
     @property
     def next_write_is_long(self) -> bool:
-        bytes_max = UNFOLDED_BYTES_MAX * (LONE_SHARD_FACTOR if len(self._unfolded) == 1 else 1)
-        much = self._unfolded_bytes >= bytes_max or len(self._unfolded) >= UNFOLDED_SHARDS_MAX
-        return much or self._folded_segment != self._log.newest_segment
+        if self._folded_segment != self._log.newest_segment or len(self._unfolded) >= UNFOLDED_SHARDS_MAX:
+            return True
+        share = self._unfolded_bytes / UNFOLDED_BYTES_MAX
+        if share <= min(FOLD_SHARE_PER_SHARD * len(self._unfolded), FOLD_SHARE_MAX):
+            return False
+        written = [one.logged_bytes for one in list(self._unfolded.values()) if one.logged_bytes]
+        return share >= 1 or min(written, default=0) < QUIET_SHARE * max(written, default=0)
 
     def _fold(self) -> None:
         """Brings the database up to the last commit, and gives up the segments that nobody needs then.

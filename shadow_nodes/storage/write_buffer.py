@@ -19,13 +19,14 @@ CHANGE_BYTES = 200
 class Unfolded:
     """How a shard's rows will change with the next fold. ``drops``: see RowChanges. It comes before ``puts``."""
 
-    __slots__ = ("deletes", "drops", "erased", "has_checkpoint", "install", "late", "outcomes", "puts")
+    __slots__ = ("deletes", "drops", "erased", "has_checkpoint", "install", "late", "logged_bytes", "outcomes", "puts")
 
     def __init__(self, *, erased: bool = False) -> None:
         self.erased = erased
         """Everything is new since the shard was erased."""
         self.install: int | None = None
         self.has_checkpoint = False
+        self.logged_bytes = 0
         self.puts: RowsByKind = {}
         self.late: list[LateRow] = []
         """A checkpoint that has some is folded at once, and alone. Until then nobody sees it."""

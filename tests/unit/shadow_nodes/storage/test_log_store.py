@@ -424,3 +424,15 @@ def test_erasing_a_shard_does_no_work_for_the_others(tmp_path: Path) -> None:
             return lines_run(lambda: store.write([ShardWrite(keys[0], erase=True)]))
 
     assert cost(300) < cost(10) + 290
+
+
+@pytest.mark.parametrize(("others_bytes", "rows", "folds"), [(1_000, 5, False), (10, 5, True), (1_000, 11, True)])
+def test_folds_are_small_only_beside_a_quiet_shard(tmp_path, monkeypatch, others_bytes, rows, folds):
+    monkeypatch.setattr(log_store, "UNFOLDED_BYTES_MAX", 100_000)
+    changes = RowChanges([(1, key, bytes(10_000)) for key in range(rows)], [], [], [])
+    with closing(LogStore(tmp_path)) as store:
+        store.write([ShardWrite(shard, promised=Token(1, 1)) for shard in (A, B)])
+        busy = ShardWrite(A, entries=[LogEntry(1, 1, bytes(1_000), 0)], commit_seq=1)
+        busy.checkpoint = Checkpoint(Position(1, 1, 0), changes)
+        store.write([busy, ShardWrite(B, entries=[LogEntry(1, 1, bytes(others_bytes), 0)])])
+        assert store.next_write_is_long == folds
