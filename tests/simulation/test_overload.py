@@ -43,14 +43,15 @@ def test_a_burst_that_takes_three_seconds_to_drain_is_absorbed(*, region, size, 
     assert statuses(burst) == {"ok"}
 
 
-def test_a_window_near_its_links_capacity_does_not_overshoot_after_a_probe():
-    world = LoadedWorld(Capacities(link=5e6), fsync_us=4 * MS)
+@pytest.mark.parametrize("link", [5e6, 5.1e6, 5.25e6])
+def test_a_window_near_its_links_capacity_does_not_overshoot_after_a_probe(link):
+    world = LoadedWorld(Capacities(link=link), fsync_us=4 * MS)
     calm = world.produce("b", [0], 100, 20, 1)
     world.run_until(1)
     quiet, sends = world.produce("b", [0], 100, 20, 8), world.produce("b", [1], 100_000, 100, 8)
     world.run_until(9)
     assert percentile(quiet, 0.99) < 3 * percentile(calm, 0.5)
-    assert goodput(sends, 4, 8) > 0.9 * 50
+    assert goodput(sends, 4, 8) > 0.9 * link / 100_000
 
 
 def test_a_few_busy_callers_are_held_back_only_beside_a_quiet_client():

@@ -65,6 +65,14 @@ BASE_RISE_MAX = 1.6
 class CongestionWindow:
     """More may be sent while ``flight`` is below ``limit``. The caller counts the flight."""
 
+    __slots__ = (  # without them, CPython is slow to read more than 30 attributes
+        "_base_cost", "_byte_ms", "_bytes", "_cut_ms", "_full_ms", "_held_size", "_held_until_ms", "_is_probed",
+        "_last_ms", "_late_since", "_latency_ms", "_needed_size", "_next_probe_ms", "_probe_end_ms", "_probe_limit",
+        "_probe_ms", "_probed", "_quiet_late_ms", "_quiet_ms", "_quota", "_ramp_gain", "_ramps_up", "_refilled_ms",
+        "_size_before", "_unix_ms", "_unprobed_ms", "_usual_cost", "base_ms", "flight", "lacks_cores", "limit",
+        "next_send_ms", "ramped_ms", "round_ms", "size", "to_owner_ms",
+    )  # fmt: skip
+
     def __init__(self, unix_ms: Callable[[], int], size: float = 0) -> None:
         self.flight = 0
         self.limit = self.size = self._size_before = max(size, SIZE_BYTES_INITIAL)
@@ -164,9 +172,9 @@ class CongestionWindow:
             if self._ramps_up and latency_ms < target_ms and self.size < size_max:
                 self._ramp_gain = min(RAMP_GAIN, self._ramp_gain * (1 + RAMP_SPEEDUP * cost / self.size))
                 gain = max(gain, self._ramp_gain)
-            if gain >= RAMP_GAIN / 2 and self.size < size_max:
+            if is_steep := gain >= RAMP_GAIN / 2 and self.size < size_max:
                 self.ramped_ms = now_ms
-            else:
+            if not is_steep or (cost >= LARGE_BYTES and 0 < self._needed_size < self.size):
                 gain *= GROW_GAIN if cost < LARGE_BYTES else SHRINK_GAIN
             self.size = min(size_max, self.size + gain * cost)
 
