@@ -18,7 +18,9 @@ from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, KIB, MIB
 from shadowq.protocol.node_messages import Pong
 
 PIECE_BYTES = 128 * KIB
-"""Entries between two pings, and in one shard's turn. An entry is never split."""
+"""Entries in one shard's turn, and at least between two pings. An entry is never split."""
+PINGS_PER_WINDOW_MAX = 16
+"""Each costs a frame in both directions."""
 CREDIT_BYTES_MIN = 512 * KIB
 CREDIT_BYTES_FIRST = 2 * MIB
 CREDIT_BYTES_MAX = 16 * MIB
@@ -75,7 +77,11 @@ class LinkCredit:
 
     @property
     def ping_is_due(self) -> bool:
-        return self.sent_bytes - self._pinged_bytes >= PIECE_BYTES or self._is_drained
+        return self.sent_bytes - self._pinged_bytes >= self._bytes_between_pings or self._is_drained
+
+    @property
+    def _bytes_between_pings(self) -> int:
+        return max(PIECE_BYTES, self._window_bytes // PINGS_PER_WINDOW_MAX)
 
     @property
     def is_stuck(self) -> bool:
@@ -129,7 +135,7 @@ class LinkCredit:
 
     def _limit_to(self, limit_bytes: int) -> None:
         self._limit_bytes = limit_bytes
-        self.unchecked_bytes = min(limit_bytes, self._pinged_bytes + PIECE_BYTES)
+        self.unchecked_bytes = min(limit_bytes, self._pinged_bytes + self._bytes_between_pings)
 
     def turns(self) -> Iterator[ShardKey]:
         """The shards that may send a piece now. One that has more joins ``waiting`` again."""
