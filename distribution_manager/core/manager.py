@@ -130,6 +130,15 @@ class CoreConfig(msgspec.Struct, frozen=True):
 
 
 class ManagerCore:
+    __slots__ = (  # without them, CPython is slow to read more than 30 attributes
+        "__dict__", "__weakref__", "_autoscaler", "_changes", "_deleted_queues", "_dispatchers", "_heartbeats",
+        "_in_question", "_inventory", "_latency_report", "_managers_in_question", "_near_shards", "_orphans",
+        "_owner_balancer", "_owner_search", "_queue_records", "_read_index", "_source_cleanup", "_swept_ms",
+        "_ticked_ms", "_trials", "config", "cpu_scheduler", "directory", "env", "etcd_loss", "etcd_split", "growth",
+        "handoffs", "node_balance", "ownership", "planner", "promoter", "reach", "records_restored", "recoveries",
+        "repair", "rollback_detector", "router", "shedding", "topology", "unlisted", "upgrade", "views",
+    )  # fmt: skip
+
     def __init__(self, config: CoreConfig, random_bits: Callable[[], int]) -> None:
         """``random_bits``: returns SESSION_BITS random bits."""
         self.config = config

@@ -149,6 +149,15 @@ class UnappliedEntry(msgspec.Struct, frozen=True, gc=False):
 class Replica:
     """Methods are given the time. They collect what must be written until ``take_write``."""
 
+    __slots__ = (  # without them, CPython is slow to read more than 30 attributes
+        "__dict__", "__weakref__", "_checkpoint_share", "_clock", "_expired_seq", "_install_last", "_log_bytes",
+        "_log_retained_bytes", "_log_segments", "_losses", "_may_be_relearning", "_outcomes", "_retired", "_store",
+        "_to_load", "_unapplied", "_write", "_writing_from", "checkpoint", "checkpoint_waits", "committed",
+        "contents_bytes_max", "dead_letter_seqs", "delegated_seq", "diverged", "holder", "install_number",
+        "install_position", "installing", "log", "log_needed_after", "machine", "matched", "promised", "quarantined",
+        "shard", "skips_damage", "suspended",
+    )  # fmt: skip
+
     def __init__(self, record: ReplicaRecord, store: Store, log_retained_bytes: int, losses: Losses) -> None:
         """Loads the checkpoint and replays the log up to the recorded commit.
 
