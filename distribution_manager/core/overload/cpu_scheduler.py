@@ -14,7 +14,7 @@ from math import inf
 
 import msgspec
 
-from distribution_manager.core.overload.fair_queue import FairQueue, FlowId, Waiter
+from distribution_manager.core.overload.fair_queue import CONNECTIONS, FairQueue, FlowId, Waiter
 from distribution_manager.core.overload.load_shedding import LoadShedding
 from distribution_manager.core.overload.newcomers import Newcomers
 from shadowq.protocol.limits import KIB, MIB
@@ -120,6 +120,11 @@ class CpuScheduler:
             ticket.waiter = waiter
             self.queue.push(waiter)
         return False
+
+    def join_next_round(self, ticket: Ticket, now_ms: int) -> None:
+        """For a call that has had its turn, while others wait. Between rounds, it would need a log entry of its own."""
+        ticket.waiter = Waiter(ticket, ("", "", CONNECTIONS), 0, now_ms, refusable=False)
+        self.queue.push(ticket.waiter)
 
     def _overtakes(self, flow: FlowId, cost: int, now_ms: int) -> bool:
         if flow in self.queue.flows:

@@ -120,4 +120,5 @@ class LoadShedding:
         return tuple(
             TopUser(key, name if name in self._env.directory.queue_ids else "", cost / costs.total())
             for (key, name), cost in costs.most_common(TOP_USERS_MAX)
+            if cost
         )

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from operator import attrgetter
 
-from distribution_manager.core.overload.cpu_scheduler import CONNECTION_COST, HANDSHAKE_COST, Ticket
+from distribution_manager.core.overload.cpu_scheduler import CONNECTION_COST, HANDSHAKE_COST, ROUND_COST, Ticket
 from distribution_manager.core.overload.fair_queue import CONNECTIONS, FlowId
 from distribution_manager.core.overload.newcomers import unverified
 from distribution_manager.driver import ManagerDriver
@@ -31,6 +31,8 @@ from shadowq.protocol.saturation import Bottleneck
 OPENED_AT_ONCE_MAX = 16
 """In an iteration of the event loop, without a turn in the fair queue."""
 SHAPES_TRIED_MAX = 4
+FEW_REFUSALS = 64
+"""A longer round makes up for a pass with so few. After a larger one, it would delay quiet calls too much."""
 CLAIMED_FLOWS_MAX = 128
 """Further ones wait by their address. Otherwise, made-up names would give each connection a share."""
 EVICTED_PER_REFUSAL, EVICTED_AFTER_MS_MAX = 3, 700
@@ -88,6 +90,8 @@ class ConnectionAdmission:
         if refused:
             self._shedding.count_refusal(self._shedding.cpu, len(refused))
             self._refuse(refused, self._shedding.cpu)
+            if len(refused) <= FEW_REFUSALS:
+                self._scheduler.credit_refusals(ROUND_COST)
 
     def _let_in_some(self, flow: FlowId, counted: set[FlowId], calls: list[Skimmed[Parked]]) -> list[Skimmed[Parked]]:
         """Returns the calls to refuse. ``counted``: the flows whose backlog decides."""

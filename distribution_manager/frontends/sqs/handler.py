@@ -120,7 +120,7 @@ class SqsEndpoint:
             record.key = principal.access_key_id
             if connection is not None:
                 connection.caller = record.key
-            flow = None if query or is_open or has_turn else peeked_flow(request, record.key)
+            flow = None if query or is_open else peeked_flow(request, record.key)
             body = self._inflater.body_of(request)
             waits_undecoded = flow is not None and flow[2] != RECEIVES  # a receive's cost is in its parameters
             operation, asked = self._decode(request, body, record, query=query, name_only=waits_undecoded)
@@ -151,8 +151,17 @@ class SqsEndpoint:
             self._bundles.add(bundling, call)
             return call
         if has_turn:
-            return self._run(call, _prepare(call, operation)) or call
+            return self._take_turn(call, flow)
         return self._admit(call, operation, flow)
+
+    def _take_turn(self, call: Call, flow: FlowId | None) -> Cancellable | None:
+        """The call has waited before its connection was opened."""
+        if flow in self._scheduler.queue.flows:
+            call.ticket = Ticket(partial(self._after_wait, call), 0)
+            self._scheduler.join_next_round(call.ticket, self._queues.driver.core.env.now.monotonic_ms)
+        else:
+            self._after_wait(call, None)
+        return None if call.record.unix_s else call
 
     def _admit(self, call: Call, operation: ApiOperation, flow: FlowId | None) -> Cancellable | None:
         """The call begins, waits for its turn, or is refused."""
