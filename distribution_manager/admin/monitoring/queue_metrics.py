@@ -11,7 +11,6 @@ Invariant: the text is made in slices (slices.py), so clients' requests hardly w
 from __future__ import annotations
 
 import asyncio
-from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 from heapq import heappush, heappushpop
@@ -24,6 +23,7 @@ from distribution_manager.core.shard.owner import ShardOwner
 from distribution_manager.driver import ManagerDriver
 from shadowq.protocol.commands import ShardKey
 from shadowq.runtime.slices import in_slices, one_by_one
+from shadowq.telemetry.histogram import count_in_buckets
 
 QUEUES_SHOWN_MAX = 1_000
 """Each of the two parts has at most this many queues."""
@@ -125,8 +125,7 @@ class QueueMetrics:
             requests = self._requests[queue] = QueueRequests()
         requests.codes[code] += len(seconds)
         if operation in _SENDS:
-            for one in seconds:
-                requests.buckets[bisect_left(SEND_SECONDS, one)] += 1
+            count_in_buckets(requests.buckets, SEND_SECONDS, seconds)
             requests.send_seconds += sum(seconds)
 
     def _forget_half(self) -> None:

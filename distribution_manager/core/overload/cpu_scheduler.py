@@ -14,7 +14,7 @@ from math import inf
 
 import msgspec
 
-from distribution_manager.core.overload.fair_queue import CONNECTIONS, FairQueue, FlowId, Waiter
+from distribution_manager.core.overload.fair_queue import FairQueue, FlowId, Waiter
 from distribution_manager.core.overload.load_shedding import LoadShedding
 from distribution_manager.core.overload.newcomers import Newcomers
 from shadowq.protocol.limits import KIB, MIB
@@ -67,6 +67,7 @@ class Ticket(msgspec.Struct, eq=False):
     size_bytes: int
     waiter: Waiter[Ticket] | None = None
     refusable: bool = True
+    calls: int = 1
 
 
 class CpuScheduler:
@@ -103,7 +104,7 @@ class CpuScheduler:
 
         ``is_new``: no earlier attempt can have been executed. Others get their lookup, if the CPU allows.
         """
-        shedding, waiter = self._shedding, Waiter(ticket, flow, cost, now_ms, ticket.refusable)
+        shedding, waiter = self._shedding, Waiter(ticket, flow, cost, now_ms, ticket.refusable, ticket.calls)
         if (bottleneck := shedding.refuses_early(flow)) is not None and (bottleneck is shedding.cpu or is_new()):
             self._refuse(waiter, bottleneck)
         elif self._overtakes(flow, cost, now_ms):
@@ -120,11 +121,6 @@ class CpuScheduler:
             ticket.waiter = waiter
             self.queue.push(waiter)
         return False
-
-    def join_next_round(self, ticket: Ticket, now_ms: int) -> None:
-        """For a call that has had its turn, while others wait. Between rounds, it would need a log entry of its own."""
-        ticket.waiter = Waiter(ticket, ("", "", CONNECTIONS), 0, now_ms, refusable=False)
-        self.queue.push(ticket.waiter)
 
     def _overtakes(self, flow: FlowId, cost: int, now_ms: int) -> bool:
         if flow in self.queue.flows:
@@ -208,7 +204,7 @@ class CpuScheduler:
             self._release(waiter)
         for waiter in shed:
             self.left -= CALL_COST
-            self._shedding.count_refusal(self._shedding.cpu)
+            self._shedding.count_refusal(self._shedding.cpu, waiter.calls)
             waiter.item.on_turn(self._shedding.cpu)
 
     def _release(self, waiter: Waiter[Ticket]) -> Ticket:
@@ -218,8 +214,8 @@ class CpuScheduler:
         return ticket
 
     def _refuse(self, waiter: Waiter[Ticket], bottleneck: Bottleneck) -> None:
-        self._refused_cost += waiter.cost
-        self._shedding.count_refusal(bottleneck)
+        self._refused_cost += waiter.cost // waiter.calls
+        self._shedding.count_refusal(bottleneck, waiter.calls)
         waiter.item.on_turn(bottleneck)
 
     def count_connections(self, accepted: int, now_ms: int) -> None:

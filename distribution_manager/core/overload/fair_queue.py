@@ -177,6 +177,10 @@ class FairQueue(Generic[T]):
         self._rate = 0.0
         self._samples.clear()
 
+    def calls_of(self, flow_id: FlowId) -> int:
+        flow = self.flows.get(flow_id)
+        return 0 if flow is None else flow.calls
+
     def has_room(self, flow_id: FlowId) -> bool:
         flow = self.flows.get(flow_id)
         return flow is None or self._room.has_room(flow.calls)

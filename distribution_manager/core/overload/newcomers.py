@@ -65,4 +65,4 @@ class Newcomers:
         self._full = {flow: full for flow, full in self._full.items() if now_ms - full[1] < REMEMBERED_MS}
 
     def _calls(self, flows: Collection[FlowId]) -> int:
-        return sum(one.calls for one in map(self._queue.flows.get, flows) if one is not None)
+        return sum(map(self._queue.calls_of, flows))

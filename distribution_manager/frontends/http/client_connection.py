@@ -16,7 +16,6 @@ import math
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from http import HTTPStatus
 from typing import NamedTuple, Protocol, cast
 
 from distribution_manager.frontends.http.application import Application, Cancellable, ConnectionBounds
@@ -78,6 +77,7 @@ class _LargeAnswer:
     last: bool = False
 
 
+@dataclass(eq=False, slots=True)
 class PausedConnection(Parked):
     """An open connection, while it is parked."""
 
@@ -106,7 +106,7 @@ class Server(Protocol):
     def screen(self) -> Screen: ...
     @property
     def hurries(self) -> Callable[[], bool]: ...
-    def keeps_refused(self) -> bool: ...
+    def keeps_open(self, status: int) -> bool: ...
     def admit(self, connection: HttpConnection) -> bool: ...
     def forget(self, connection: HttpConnection) -> None: ...
     def begin_soon(self, connection: HttpConnection, request: HttpRequest) -> None: ...
@@ -119,11 +119,13 @@ class Server(Protocol):
 class HttpConnection(asyncio.Protocol):
     """``transport``: None before the connection is made and after it is lost."""
 
-    def __init__(self, server: Server, early_data: bytes = b"", *, has_turn: bool = False) -> None:
-        """``early_data``: read before the connection was opened. With ``has_turn``, it is one small request."""
+    def __init__(
+        self, server: Server, early_data: bytes = b"", waited_s: float | None = None, *, is_new: bool = True
+    ) -> None:
+        """``early_data``: read before the connection was opened. With ``waited_s``, it is one small request."""
         self.transport: asyncio.Transport | None = None
         self.caller: str | None = None
-        self.has_turn = has_turn
+        self.waited_s = waited_s
         self._parked: Parked | None = None
         self._server = server
         self._loop = server.loop
@@ -146,7 +148,7 @@ class HttpConnection(asyncio.Protocol):
         """Writing is paused while there is one."""
         self._ending = False
         """The last answer is written. What still arrives is dropped."""
-        self._last_status = 0
+        self._last_status = 0 if is_new else 200
         self._refusals_unread = 0
         """Bytes of refusals that the client does not read."""
         self._held = 0
@@ -183,8 +185,9 @@ class HttpConnection(asyncio.Protocol):
         self.remote = peer[0] if isinstance(peer, tuple) else ""
         self._secure = transport.get_extra_info("sslcontext") is not None
         transport.set_write_buffer_limits(UNCOUNTED_BYTES_MAX)
-        self._due_in(self._server.bounds.first_head_seconds)
-        if self.has_turn:
+        bounds = self._server.bounds
+        self._due_in(bounds.idle_seconds if self._last_status else bounds.first_head_seconds)
+        if self.waited_s is not None:
             data, self._unread = bytes(self._unread), memoryview(b"")
             self.data_received(data)
         elif self._unread:
@@ -293,10 +296,13 @@ class HttpConnection(asyncio.Protocol):
         parking.add(self._parked)
         return True
 
-    def unpark(self, data: bytes) -> None:
-        self._parked = None
+    def unpark(self) -> None:
+        parked, self._parked = self._parked, None
+        if parked is None:
+            return
+        self._server.parking.release(parked)
         self._due_in(self._server.bounds.idle_seconds)
-        self.data_received(data)  # while reading is paused, so that it is not parked again
+        self.data_received(parked.data)  # while reading is paused, so that it is not parked again
         self._go_on()
 
     # --- reading ---------------------------------------------------------------------------------------------------
@@ -519,12 +525,9 @@ class HttpConnection(asyncio.Protocol):
             self._due_in(self._server.bounds.idle_seconds)
 
     def _ends_with_refusal(self, status: int) -> bool:
-        server = self._server
         if self._most_at_a_time and self.caller is None:
             return True  # a stranger's connection would keep the buffers for TLS
-        if server.turns_away and status == HTTPStatus.SERVICE_UNAVAILABLE:
-            return True
-        return not server.keeps_refused()
+        return not self._server.keeps_open(status)
 
     def _begin_answer(self, data: bytes) -> None:
         self._due_in(self._server.bounds.idle_seconds)

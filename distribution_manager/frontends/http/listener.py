@@ -15,7 +15,10 @@ import socket
 import ssl
 from collections import OrderedDict
 from collections.abc import Callable
+from dataclasses import dataclass
 
+from distribution_manager.frontends.http.application import Cancellable
+from distribution_manager.frontends.http.messages import HttpRequest
 from distribution_manager.frontends.http.parking import Parked
 from shadowq.net.hang_ups import peer_has_closed
 from shadowq.protocol.addresses import Address
@@ -35,12 +38,25 @@ class _Listening(socket.socket):
     family, type = socket.SocketType.family, socket.SocketType.type  # type: ignore[assignment]
 
 
+@dataclass(eq=False, slots=True)
 class NewConnection(Parked):
-    """Accepted, but not *opened*: it has no transport or protocol yet. Those take far more CPU time."""
+    """Accepted, but not *opened*: it has no transport or protocol yet. Those take far more CPU time.
+
+    The fields with defaults are for parked_calls.py.
+    """
 
     listener: Listener
     socket: socket.socket
     is_secure: bool
+    stays_parked: bool = False
+    waited_s: float | None = None
+    running: HttpRequest | None = None
+    work: Cancellable | None = None
+
+    @property
+    def closed(self) -> bool:
+        """Also once it is opened: another object then stands for it."""
+        return self.descriptor < 0
 
     def has_hung_up(self) -> bool:
         return self.descriptor < 0 or peer_has_closed(self.descriptor)
@@ -49,7 +65,11 @@ class NewConnection(Parked):
         self.listener.open(self, protocol)
 
     def close(self) -> None:
-        self.listener.drop(self)
+        if not self.closed:
+            self.listener.drop(self)
+        work, self.work, self.running = self.work, None, None
+        if work is not None:
+            work.cancel()
 
 
 class Listener:
@@ -160,6 +180,7 @@ class Listener:
 
     def open(self, connection: NewConnection, protocol: Callable[[], asyncio.Protocol]) -> None:
         self.unopened.remove(connection)
+        connection.descriptor = -1
         self._opening[connection.socket] = self._loop.create_task(self._open(connection.socket, protocol))
 
     def drop(self, connection: NewConnection) -> None:

@@ -76,8 +76,8 @@ class Problem(NamedTuple):
 class Connection(Protocol):
     caller: str | None
     """Whom the application has last authenticated on it. None: a stranger's connection."""
-    has_turn: bool
-    """Whether its next request has already waited for the application, before the connection was opened."""
+    waited_s: float | None
+    """How long its next request has waited for the application, unparsed. None: it has not had its turn."""
 
     @property
     def closed(self) -> bool: ...

@@ -13,14 +13,16 @@ import asyncio
 import os
 import select
 import time
-from collections import OrderedDict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass
+from itertools import islice
+from math import inf
 
-from msgspec import Struct
+from shadowq.net.hang_ups import peer_has_closed
 
 CAN_PARK = hasattr(select, "epoll")
 READ_BYTES_MAX = 16 * 1024
-READS_MAX, ANSWERS_MAX = 192, 160
+READS_MAX = ANSWERS_MAX = 192
 """In a pass."""
 PAUSE_S = 0.03
 """After a pass that has written the last answer. Requests gather meanwhile."""
@@ -30,7 +32,8 @@ STEP_S_MAX = 0.1
 SWEEP_S = 1.0
 
 
-class Parked(Struct, eq=False, kw_only=True):
+@dataclass(eq=False, kw_only=True, slots=True)
+class Parked:
     """``descriptor``: non-blocking; -1 once it is closed. ``is_last``: the connection ends after ``answer``."""
 
     descriptor: int
@@ -39,6 +42,7 @@ class Parked(Struct, eq=False, kw_only=True):
     data: bytes = b""
     answer: bytes = b""
     is_last: bool = False
+    is_held: bool = False
     deadline_s: float = 0.0
 
     def close(self) -> None:
@@ -46,7 +50,7 @@ class Parked(Struct, eq=False, kw_only=True):
 
 
 class Parking:
-    """``on_requests`` gets connections with ``data``. It must ``answer`` or ``release`` each."""
+    """``on_requests`` gets connections with ``data``. It must ``answer``, ``hold`` or ``release`` each."""
 
     def __init__(self, first_head_s: float, idle_s: float) -> None:
         self.on_requests: Callable[[list[Parked]], None] | None = None
@@ -54,7 +58,7 @@ class Parking:
         self._loop = asyncio.get_running_loop()
         self._watched: dict[int, Parked] = {}
         self._unsorted: list[Parked] = []
-        self._unanswered: OrderedDict[Parked, None] = OrderedDict()
+        self._unanswered: dict[Parked, None] = {}
         self._poll: select.epoll | None = None
         self._next_step: asyncio.Handle | None = None
         self._next_sweep: asyncio.Handle | None = None
@@ -64,22 +68,50 @@ class Parking:
         """Those without data are watched until some comes."""
         with_data = []
         for connection in connections:
-            if connection.answer and not self._write(connection):  # its client has not waited for it
+            if connection.is_held:
+                self._hear_held(connection)
+                continue
+            if connection.answer:  # its client has not waited for it
+                self._write([connection])
+            if connection.descriptor < 0:
                 continue
             try:
                 connection.data = connection.data or os.read(connection.descriptor, READ_BYTES_MAX)
             except BlockingIOError:
-                connection.deadline_s = self._loop.time() + self._first_head_s
-                self._watch(connection)
+                if connection.descriptor not in self._watched:
+                    connection.deadline_s = self._loop.time() + self._first_head_s
+                    self._watch(connection)
                 continue
             except OSError:
                 pass
             if connection.data:
                 with_data.append(connection)
             else:
-                self._end(connection)
+                self.end(connection)
         if with_data and self.on_requests is not None:
             self.on_requests(with_data)
+
+    def _hear_held(self, connection: Parked) -> None:
+        """A pipelined request stays in the socket."""
+        if peer_has_closed(connection.descriptor):
+            self.end(connection)
+        else:
+            self._unwatch(connection)
+
+    def hold(self, connection: Parked) -> None:
+        """While its request waits or runs, it is watched only for a hang-up."""
+        connection.is_held, connection.deadline_s = True, inf
+        if connection.descriptor not in self._watched:
+            self._watch(connection)
+
+    def answer_held(self, connections: Collection[Parked]) -> None:
+        """Writes each one's ``answer`` at once."""
+        self._write(connections)
+        deadline_s = self._loop.time() + self._idle_s
+        for one in connections:
+            one.is_held, one.deadline_s = False, deadline_s
+            if one.descriptor >= 0 and one.descriptor not in self._watched:
+                self._watch(one)
 
     def add(self, connection: Parked) -> None:
         """Its ``data`` is sorted in the next pass."""
@@ -95,22 +127,28 @@ class Parking:
             if one.descriptor < 0:
                 continue
             one.data, one.answer, one.is_last, one.deadline_s = b"", answer, is_last, deadline_s
-            self._unanswered[one] = None
+            self._unanswered[one], one.is_held = None, False
             if one.descriptor not in self._watched:
                 self._watch(one)
         self._wake()
 
     def release(self, connection: Parked) -> None:
         """Before the event loop takes over, or it is closed."""
-        if self._poll is not None and self._watched.pop(connection.descriptor, None) is not None:
-            self._poll.unregister(connection.descriptor)
-        if connection.answer:
-            self._write(connection)
+        connection.is_held = False
+        self._unwatch(connection)
+        self._write([connection])
+
+    def drain(self) -> None:
+        """For a shutdown: sorts the requests that have come, and ends the connections that have none to wait for."""
+        self._unsorted.clear()
+        self.read([one for one in self._watched.values() if not one.is_held])
+        for connection in [one for one in self._watched.values() if not one.is_held]:
+            self.end(connection)
 
     def close(self) -> None:
         """Ends all that are watched."""
         for connection in list(self._watched.values()):
-            self._end(connection)
+            self.end(connection)
         self._unsorted.clear()
         self._unanswered.clear()
         for timer in filter(None, (self._next_step, self._next_sweep)):
@@ -127,24 +165,30 @@ class Parking:
                 self._wake()
             self._poll.register(connection.descriptor, select.EPOLLIN)
         except OSError:  # the kernel has no room for it
-            self._end(connection)
+            self.end(connection)
         else:
             self._watched[connection.descriptor] = connection
 
-    def _end(self, connection: Parked) -> None:
+    def _unwatch(self, connection: Parked) -> None:
+        if self._poll is not None and self._watched.pop(connection.descriptor, None) is not None:
+            self._poll.unregister(connection.descriptor)
+
+    def end(self, connection: Parked) -> None:
         self.release(connection)
         connection.close()
 
-    def _write(self, connection: Parked) -> bool:
-        """Returns whether it stays open. An answer fits the socket's buffer, unless the client does not read."""
-        answer, connection.answer = connection.answer, b""
-        try:
-            if os.write(connection.descriptor, answer) == len(answer) and not connection.is_last:
-                return True
-        except OSError:
-            pass
-        self._end(connection)
-        return False
+    def _write(self, connections: Iterable[Parked]) -> None:
+        """An answer fits the socket's buffer, unless the client does not read."""
+        for connection in connections:
+            if not (answer := connection.answer):
+                continue
+            connection.answer = b""
+            try:
+                if os.write(connection.descriptor, answer) == len(answer) and not connection.is_last:
+                    continue
+            except OSError:
+                pass
+            self.end(connection)
 
     def _wake(self) -> None:
         if self._next_step is None and self._poll is not None:
@@ -168,9 +212,10 @@ class Parking:
     def _write_some(self, poll: select.epoll, has_more_to_read: bool) -> None:
         began_s, unanswered = time.monotonic(), self._unanswered
         finishes = 0 < len(unanswered) <= ANSWERS_MAX and not has_more_to_read
-        for _ in range(min(len(unanswered), ANSWERS_MAX)):
-            if (connection := unanswered.popitem(last=False)[0]).answer:
-                self._write(connection)
+        oldest = list(islice(unanswered, ANSWERS_MAX))
+        for connection in oldest:
+            del unanswered[connection]
+        self._write(oldest)
         pause_s = max(self._charge(began_s), PAUSE_S if finishes else 0)
         if pause_s > 0:
             self._next_step = self._loop.call_later(pause_s, self._read_ready, poll)
@@ -186,6 +231,6 @@ class Parking:
     def _sweep(self) -> None:
         now_s, self._next_sweep = self._loop.time(), self._loop.call_later(SWEEP_S, self._sweep)
         for connection in [one for one in self._watched.values() if one.deadline_s <= now_s]:
-            self._end(connection)
+            self.end(connection)
         if not self._watched:
             self.close()

@@ -12,10 +12,11 @@ import time
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import KW_ONLY, dataclass
 from email.utils import formatdate
+from http import HTTPStatus
 
 from distribution_manager.frontends.http.application import Application, ConnectionBounds
 from distribution_manager.frontends.http.byte_budget import ByteBudget
-from distribution_manager.frontends.http.client_connection import HttpConnection, Screen
+from distribution_manager.frontends.http.client_connection import REFUSALS_FROM, HttpConnection, Screen
 from distribution_manager.frontends.http.head_shapes import HeadShape
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse
 from distribution_manager.frontends.http.parking import Parked, Parking
@@ -26,6 +27,7 @@ ROUND_BODY_BYTES_MAX = 1 * MIB
 """Of bodies that take several reads, in one round of the loop. Further ones wait, and small requests overtake them."""
 FREE_SHARE_MIN = 0.02
 """Of the connection limit. With less, a refusal ends its connection, to make room for other clients."""
+SHUTDOWN_POLL_S = 0.01
 _UNREAD_WARNING = "answers that clients have not read hold %d bytes: the oldest connections are closed"
 
 
@@ -64,7 +66,6 @@ class HttpServer:
         self._begins_soon = False
         self._parsed_bytes = 0
         self._held_back: dict[HttpConnection, None] = {}
-        self._empty = asyncio.Event()
         self._second = 0.0
         self._date = ""
 
@@ -82,9 +83,11 @@ class HttpServer:
     def free_connections(self) -> int:
         return self.bounds.connections_max - self.count_connections()
 
-    def keeps_refused(self) -> bool:
-        """Whether there is room to keep a connection open after an error response."""
-        return self.free_connections() >= FREE_SHARE_MIN * self.bounds.connections_max
+    def keeps_open(self, status: int) -> bool:
+        """Whether a connection may stay after such an answer."""
+        if self.ending or (self.turns_away and status == HTTPStatus.SERVICE_UNAVAILABLE):
+            return False
+        return status < REFUSALS_FROM or self.free_connections() >= FREE_SHARE_MIN * self.bounds.connections_max
 
     def admit(self, connection: HttpConnection) -> bool:
         if self.ending or self.free_connections() <= 0:
@@ -95,8 +98,6 @@ class HttpServer:
 
     def forget(self, connection: HttpConnection) -> None:
         self.connections.discard(connection)
-        if self.ending and not self.connections:
-            self._empty.set()
 
     def begin_soon(self, connection: HttpConnection, request: HttpRequest) -> None:
         """The request begins in the loop's next round. So a client that pipelines requests delays no other."""
@@ -152,19 +153,19 @@ class HttpServer:
         The caller must have closed the listening socket.
         """
         self.ending = True
+        self.parking.drain()
+        for new in [one for one in self.unopened if not one.is_held]:
+            new.close()
+        for connection in list(self.connections):
+            connection.close_when_idle()
+        deadline_s = self.loop.time() + seconds_max
+        while self.count_connections() and self.loop.time() < deadline_s:  # noqa: ASYNC110
+            await asyncio.sleep(SHUTDOWN_POLL_S)
         self.parking.close()
         for new in list(self.unopened):
             new.close()
         for connection in list(self.connections):
-            connection.close_when_idle()
-        try:
-            async with asyncio.timeout(seconds_max):
-                while self.connections:
-                    self._empty.clear()
-                    await self._empty.wait()
-        except TimeoutError:
-            for connection in list(self.connections):
-                connection.cut_off()
+            connection.cut_off()
 
     def lines(self, version: str, *, stays: bool) -> str:
         """The header lines that all answers have. ``version``: the request's. ``stays``: whether the connection

@@ -36,6 +36,7 @@ class CallKind(Struct, eq=False):
     flow: FlowId
     operation: str
     attempt: int
+    shape: HeadShape
 
 
 class Caller(Protocol):
@@ -52,9 +53,9 @@ class Skimmer:
     """For the requests of one shape. ``has_keys``: whether flows belong to the access keys that calls name."""
 
     def __init__(self, shape: HeadShape, has_keys: bool) -> None:
-        self._id_header = next((name for name in ID_HEADERS if name in shape.names), "")
+        self._shape = shape
         values = {name: f"(?P<shared{place}>.*)" for place, name in enumerate(_SHARED_HEADERS)}
-        values |= _OWN_VALUES | {self._id_header: f"(?P<id>{ANY_VALUE})"}
+        values |= _OWN_VALUES | {_id_header(shape): f"(?P<id>{ANY_VALUE})"}
         if has_keys:
             values["authorization"] = _KEY
         pattern = re.compile(f"{shape.loose_pattern(values)}(?P<empty>)(?={_URL_FIRST})".encode("latin-1"))
@@ -64,8 +65,8 @@ class Skimmer:
 
         self._matches_nothing = has_keys and "authorization" not in shape.names
         self._match = pattern.match
-        self._shared = places("key", *(f"shared{place}" for place in range(len(_SHARED_HEADERS))))
-        self._own = places("url", "length", "id", "forwarded")
+        self._shared = places("url", "key", *(f"shared{place}" for place in range(len(_SHARED_HEADERS))))
+        self._own = places("length", "id", "forwarded")
 
     def sort(self, requests: Iterable[tuple[C, bytes]], by_kind: dict[CallKind, list[Skimmed[C]]]) -> list[C]:
         """Adds those that are exactly one send, receive, delete or visibility change. Returns the others.
@@ -74,12 +75,15 @@ class Skimmer:
         """
         if self._matches_nothing:
             return [connection for connection, _ in requests]
-        others, match, shared, id_header = [], self._match, self._shared, self._id_header
-        url, length, invocation_id, forwarded_for = self._own
+        others, match, shared = [], self._match, self._shared
+        length, invocation_id, forwarded_for = self._own
+        kind, last_values = None, None
         for connection, data in requests:
             found = match(data, 0, SHAPE_HEAD_BYTES_MAX)
             if found is not None and len(data) - found.end() == int(found[length]):
-                kind = _kind_of(found[url] or peeked_name(data, found.end()), id_header, found.group(*shared))
+                if (values := found.group(*shared)) != last_values or not values[0]:
+                    kind = _kind_of(values[0] or peeked_name(data, found.end()), self._shape, values[1:])
+                    last_values = values
                 if kind is not None and (not connection.caller or connection.caller == kind.key):
                     by_kind[kind].append((connection, kind, found[invocation_id], found[forwarded_for]))
                     continue
@@ -91,7 +95,7 @@ skimmer_of = lru_cache(2 * SHAPES_MAX)(Skimmer)
 
 
 @lru_cache(KINDS_MAX)
-def _kind_of(queue: bytes | None, id_header: str, shared: tuple[bytes | None, ...]) -> CallKind | None:
+def _kind_of(queue: bytes | None, shape: HeadShape, shared: tuple[bytes | None, ...]) -> CallKind | None:
     """``queue``: its name, or a body up to the end of its URL."""
     if queue is not None and queue.startswith(b"{"):
         queue = peeked_name(queue, 0)
@@ -100,5 +104,9 @@ def _kind_of(queue: bytes | None, id_header: str, shared: tuple[bytes | None, ..
     target = headers.get("x-amz-target", "")
     if queue is None or target not in TARGET_PRIORITIES:
         return None
-    _, attempt = invocation_of(headers | {id_header: "any"}, key, "")
-    return CallKind(key, (key, queue.decode(), TARGET_PRIORITIES[target]), TARGETS[target].name, attempt)
+    _, attempt = invocation_of(headers | {_id_header(shape): "any"}, key, "")
+    return CallKind(key, (key, queue.decode(), TARGET_PRIORITIES[target]), TARGETS[target].name, attempt, shape)
+
+
+def _id_header(shape: HeadShape) -> str:
+    return next((name for name in ID_HEADERS if name in shape.names), "")

@@ -1,31 +1,30 @@
-"""Decides which connections the event loop of a busy manager works for. The others stay parked (http/parking.py).
+"""Decides which new and parked connections (http/parking.py) a busy manager serves, and refuses the others' calls.
 
 Model: clients open thousands of connections when their calls wait, and opening one takes more CPU time than a call.
-So a new connection waits unopened, in the flow that its first call claims, and that call then begins without a second
-wait. If its call cannot be seen, as over TLS, it waits in the flow of its address. The calls of new and parked
-connections are refused while the scheduler has no room for newcomers.
-Invariant: new connections wait in flows without an access key, which have one key's share together.
+So their calls are sorted by what they claim to be. They wait unopened (waiting_connections.py) if the scheduler has
+room for newcomers.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict, deque
 from dataclasses import dataclass
-from functools import partial
+from http import HTTPStatus
 from operator import attrgetter
+from typing import Any
 
-from distribution_manager.core.overload.cpu_scheduler import CONNECTION_COST, HANDSHAKE_COST, ROUND_COST, Ticket
-from distribution_manager.core.overload.fair_queue import CONNECTIONS, FlowId
+from distribution_manager.core.overload.cpu_scheduler import ROUND_COST
+from distribution_manager.core.overload.fair_queue import FlowId
 from distribution_manager.core.overload.newcomers import unverified
 from distribution_manager.driver import ManagerDriver
-from distribution_manager.frontends.http.client_connection import HttpConnection, PausedConnection
+from distribution_manager.frontends.http.client_connection import PausedConnection
 from distribution_manager.frontends.http.head_shapes import HeadShape
 from distribution_manager.frontends.http.listener import Listener, NewConnection
 from distribution_manager.frontends.http.parking import CAN_PARK, Parked
 from distribution_manager.frontends.http.server import HttpServer
-from distribution_manager.frontends.sqs.admission import undecoded_cost
 from distribution_manager.frontends.sqs.call_kinds import CallKind, Skimmed, skimmer_of
 from distribution_manager.frontends.sqs.early_refusals import EarlyRefusals
+from distribution_manager.frontends.sqs.waiting_connections import WaitingConnections
 from shadowq.protocol.saturation import Bottleneck
 
 OPENED_AT_ONCE_MAX = 16
@@ -33,11 +32,9 @@ OPENED_AT_ONCE_MAX = 16
 SHAPES_TRIED_MAX = 4
 FEW_REFUSALS = 64
 """A longer round makes up for a pass with so few. After a larger one, it would delay quiet calls too much."""
-CLAIMED_FLOWS_MAX = 128
-"""Further ones wait by their address. Otherwise, made-up names would give each connection a share."""
-EVICTED_PER_REFUSAL, EVICTED_AFTER_MS_MAX = 3, 700
-"""A flood looks like a burst at first, and thousands of its connections wait by then. To open them all would take
-seconds. So with each refusal, some of the newest are refused, too, if that is still a quick answer."""
+EVICTED_PER_REFUSAL = 3
+"""A flood looks like a burst at first, and thousands of its connections wait by then. Refusals slow their queue down.
+So with each refusal, some of the newest are refused, too."""
 
 
 @dataclass(eq=False)
@@ -50,9 +47,7 @@ class ConnectionAdmission:
     def __post_init__(self) -> None:
         self._scheduler, self._shedding = self.driver.core.cpu_scheduler, self.driver.core.shedding
         self._shapes: deque[HeadShape] = deque(maxlen=SHAPES_TRIED_MAX)
-        self._waiting: dict[FlowId, dict[Parked, tuple[Ticket, Skimmed[Parked]]]] = defaultdict(dict)
-        """New connections, by the flows that they claim."""
-        self._by_address: dict[str, deque[tuple[NewConnection, Ticket]]] = defaultdict(deque)
+        self._waiting = WaitingConnections(self.driver, self.server, self._refuse)
 
     def attach(self, listener: Listener) -> None:
         listener.on_accepted, self.server.unopened = self._admit, listener.unopened
@@ -68,7 +63,7 @@ class ConnectionAdmission:
             self.server.parking.read(accepted)
         else:
             for connection in accepted:
-                self._wait_by_address(connection)
+                self._waiting.add_by_address(connection)
 
     def _sort(self, connections: list[Parked]) -> None:
         self.driver.enter()
@@ -79,7 +74,10 @@ class ConnectionAdmission:
             requests = zip(connections, map(attrgetter("data"), connections), strict=True)
             connections = skimmer_of(shape, self.needs_signatures).sort(requests, by_kind)
         for connection in connections:
-            self._let_in(connection, None)
+            if isinstance(connection, NewConnection):
+                self._waiting.add_by_address(connection)
+            elif isinstance(connection, PausedConnection):
+                connection.connection.unpark()
         refused = []
         for kind, calls in by_kind.items():
             new = calls
@@ -93,83 +91,24 @@ class ConnectionAdmission:
             if len(refused) <= FEW_REFUSALS:
                 self._scheduler.credit_refusals(ROUND_COST)
 
-    def _let_in_some(self, flow: FlowId, counted: set[FlowId], calls: list[Skimmed[Parked]]) -> list[Skimmed[Parked]]:
+    def _let_in_some(self, flow: FlowId, counted: set[FlowId], calls: list[Skimmed[Any]]) -> list[Skimmed[Any]]:
         """Returns the calls to refuse. ``counted``: the flows whose backlog decides."""
         if self._shedding.refuses_early(flow) is self._shedding.cpu:
             count = 0
         else:
             count = self._scheduler.newcomers.take(counted, len(calls), self.driver.core.env.now.monotonic_ms)
-        evicted = self._evict(flow, EVICTED_PER_REFUSAL * (len(calls) - count)) if flow in self._waiting else []
+        evicted = self._waiting.evict(flow, EVICTED_PER_REFUSAL * (len(calls) - count)) if count < len(calls) else []
+        unopened = []
         for call in calls[:count]:
-            self._let_in(call[0], call)
+            if type(call[0]) is NewConnection:
+                unopened.append(call)
+            else:
+                call[0].connection.unpark()
+        if unopened:
+            self._waiting.add(unopened[0][1], unopened)
         return evicted + calls[count:]
 
-    def _evict(self, flow: FlowId, count_max: int) -> list[Skimmed[Parked]]:
-        waiting, evicted = self._waiting[flow], []
-        since_ms = self.driver.core.env.now.monotonic_ms - EVICTED_AFTER_MS_MAX
-        for _ in range(min(count_max, len(waiting) - self._scheduler.newcomers.low_calls(unverified(flow)))):
-            ticket, call = next(reversed(waiting.values()))
-            if ticket.waiter is None or ticket.waiter.since_ms < since_ms:
-                break
-            waiting.popitem()
-            self._scheduler.withdraw(ticket)
-            evicted.append(call)
-        return evicted
-
-    def _let_in(self, connection: Parked, call: Skimmed[Parked] | None) -> None:
-        self.server.parking.release(connection)
-        if isinstance(connection, PausedConnection):
-            connection.connection.unpark(connection.data)
-            return
-        assert isinstance(connection, NewConnection)
-        if call is not None and (call[1].flow in self._waiting or len(self._waiting) < CLAIMED_FLOWS_MAX):
-            self._wait_with_call(connection, call)
-        else:
-            self._wait_by_address(connection)
-
-    def _wait_with_call(self, connection: NewConnection, call: Skimmed[Parked]) -> None:
-        ticket, (_, kind, _, _) = Ticket(partial(self._on_calls_turn, connection, call), 0), call
-        self._waiting[kind.flow][connection] = ticket, call
-        cost = CONNECTION_COST + undecoded_cost(kind.operation, len(connection.data))
-        self.driver.enqueue(ticket, unverified(kind.flow), cost, is_new=lambda: False)
-
-    def _on_calls_turn(self, connection: NewConnection, call: Skimmed[Parked], refusal: Bottleneck | None) -> None:
-        del self._waiting[flow := call[1].flow][connection]
-        if not self._waiting[flow]:
-            del self._waiting[flow]
-        if refusal is not None:
-            self._refuse([call], refusal)
-        else:
-            self._open(connection, has_turn=True)
-
-    def _wait_by_address(self, connection: NewConnection) -> None:
-        flow = "", connection.remote, CONNECTIONS
-        if not self._scheduler.queue.has_room(flow):
-            connection.close()
-            return
-        ticket = Ticket(partial(self._on_addresses_turn, connection.remote), 0, refusable=False)
-        self._by_address[connection.remote].append((connection, ticket))
-        self.driver.enqueue(ticket, flow, CONNECTION_COST + HANDSHAKE_COST * connection.is_secure, is_new=lambda: False)
-
-    def _on_addresses_turn(self, address: str, _refusal: Bottleneck | None) -> None:
-        """Connections whose clients have given up take no turn."""
-        waiting = self._by_address[address]
-        while waiting:
-            connection, ticket = waiting.popleft()
-            self._scheduler.withdraw(ticket)
-            if self._open(connection, has_turn=False):
-                break
-        if not waiting:
-            del self._by_address[address]
-
-    def _open(self, connection: NewConnection, *, has_turn: bool) -> bool:
-        if connection.has_hung_up():
-            connection.close()
-            return False
-        connection.open(partial(HttpConnection, self.server, connection.data, has_turn=has_turn))
-        return True
-
-    def _refuse(self, calls: list[Skimmed[Parked]], bottleneck: Bottleneck) -> None:
-        stay = self.server.keeps_refused() and not self.server.turns_away
+    def _refuse(self, calls: list[Skimmed[Any]], bottleneck: Bottleneck) -> None:
+        stay = self.server.keeps_open(HTTPStatus.SERVICE_UNAVAILABLE)
         answers = self.refusals.encoded(calls, bottleneck, self.server.lines("1.1", stays=stay))
         self.server.parking.answer([call[0] for call in calls], answers, stay=stay)

@@ -53,7 +53,7 @@ class EarlyRefusals:
     def takes(self, connection: HttpConnection, shape: HeadShape, data: bytes) -> bool:
         """An ``http.client_connection.Screen``."""
         shedding = self._shedding
-        if self._env.now.monotonic_ms >= shedding.refuses_until_ms or connection.has_turn:
+        if self._env.now.monotonic_ms >= shedding.refuses_until_ms or connection.waited_s is not None:
             return False
         by_kind: dict[CallKind, list[Skimmed[HttpConnection]]] = defaultdict(list)
         if skimmer_of(shape, bool(connection.caller)).sort([(connection, data)], by_kind):

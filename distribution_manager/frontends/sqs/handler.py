@@ -109,8 +109,8 @@ class SqsEndpoint:
         began_s, number, query = time.perf_counter(), next(self._requests), not json_codec.is_json(request)
         record, is_open = self._new_record(number, request, request.remote), self._scheduler.is_open()
         connection, has_turn = request.connection, False
-        if connection is not None and connection.has_turn:
-            connection.has_turn, has_turn = False, True
+        if connection is not None and connection.waited_s is not None:
+            began_s, connection.waited_s, has_turn = began_s - connection.waited_s, None, True
         try:
             if request.method not in ("GET", "POST"):
                 raise SqsError(errors.METHOD_NOT_ALLOWED, f"The HTTP method {request.method} is not supported.")
@@ -120,7 +120,7 @@ class SqsEndpoint:
             record.key = principal.access_key_id
             if connection is not None:
                 connection.caller = record.key
-            flow = None if query or is_open else peeked_flow(request, record.key)
+            flow = None if query or is_open or has_turn else peeked_flow(request, record.key)
             body = self._inflater.body_of(request)
             waits_undecoded = flow is not None and flow[2] != RECEIVES  # a receive's cost is in its parameters
             operation, asked = self._decode(request, body, record, query=query, name_only=waits_undecoded)
@@ -145,23 +145,14 @@ class SqsEndpoint:
             self._end_without_call(record, time.perf_counter() - began_s)
             respond(request, response)
             return None
+        if has_turn:
+            return self._run(call, _prepare(call, operation)) or call
         bundling, is_plain = operation.bundling, call.body_bytes <= KEPT_BODY_BYTES and self._traced is None
         if is_open and is_plain and bundling is not None and bundling.suits(asked):  # most calls: the same, inlined
             self._scheduler.left -= CALL_COST + call.body_bytes
             self._bundles.add(bundling, call)
             return call
-        if has_turn:
-            return self._take_turn(call, flow)
         return self._admit(call, operation, flow)
-
-    def _take_turn(self, call: Call, flow: FlowId | None) -> Cancellable | None:
-        """The call has waited before its connection was opened."""
-        if flow in self._scheduler.queue.flows:
-            call.ticket = Ticket(partial(self._after_wait, call), 0)
-            self._scheduler.join_next_round(call.ticket, self._queues.driver.core.env.now.monotonic_ms)
-        else:
-            self._after_wait(call, None)
-        return None if call.record.unix_s else call
 
     def _admit(self, call: Call, operation: ApiOperation, flow: FlowId | None) -> Cancellable | None:
         """The call begins, waits for its turn, or is refused."""

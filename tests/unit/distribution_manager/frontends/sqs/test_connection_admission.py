@@ -15,7 +15,7 @@ from distribution_manager.frontends.http import head_shapes, parking
 from distribution_manager.frontends.http.application import ConnectionBounds
 from distribution_manager.frontends.http.listener import Address, Listener
 from distribution_manager.frontends.http.server import HttpServer
-from distribution_manager.frontends.sqs import connection_admission
+from distribution_manager.frontends.sqs import connection_admission, waiting_connections
 from tests.unit.distribution_manager.frontends.sqs.test_admission import sqs, stored  # noqa: F401 - a fixture
 from tests.unit.distribution_manager.frontends.sqs.test_early_refusals import request
 
@@ -130,6 +130,7 @@ async def test_a_call_that_has_waited_is_not_refused_at_its_turn_but_is_still_au
 async def test_a_waiting_call_is_dropped_if_its_client_hangs_up(port):
     gone, stays = await port.hold(2)
     gone.socket.close()
+    await until(lambda: len(port.server.unopened) == 1)
     port.go_on()
     assert await stays.status() == 200
     assert await stored(port.sqs) == 1
@@ -137,7 +138,7 @@ async def test_a_waiting_call_is_dropped_if_its_client_hangs_up(port):
 
 @pytest.mark.parametrize(("evicted_after_ms", "evicted"), [(60_000, 3), (-1, 0)])
 async def test_a_refusal_evicts_the_newest_waiting_connections(port, monkeypatch, evicted_after_ms, evicted):
-    monkeypatch.setattr(connection_admission, "EVICTED_AFTER_MS_MAX", evicted_after_ms)
+    monkeypatch.setattr(waiting_connections, "EVICTED_AFTER_MS_MAX", evicted_after_ms)
     held = await port.hold(12)
     port.scheduler.newcomers.note_full(newcomers.unverified(FLOW), port.sqs.manager.now().monotonic_ms)
     assert await port.connect().call() == 403
@@ -198,9 +199,25 @@ async def test_at_the_connection_limit_a_refusal_ends_a_parked_connection(port, 
     assert "Connection: close" in parked.answer
 
 
-async def test_a_shutdown_ends_waiting_connections_and_executes_nothing_of_them(port):
-    (client,) = await port.hold(1)
+async def test_a_shutdown_answers_waiting_calls(port):
+    held = await port.hold(3)
+    asyncio.get_running_loop().call_soon(port.go_on)
     await port.server.shutdown(30)
+    for client in held:
+        assert [await client.status(), await client.status()] == [200, None]
+        assert "Connection: close" in client.answer
+    assert await stored(port.sqs) == 3
+
+
+async def test_a_shutdown_answers_a_parked_request_that_is_not_read_yet(port, parked):
+    parked.socket.sendall(request())
+    await port.server.shutdown(30)
+    assert [await parked.status(), await parked.status()] == [403, None]
+
+
+async def test_calls_that_still_wait_at_the_end_of_a_shutdown_are_not_executed(port):
+    (client,) = await port.hold(1)
+    await port.server.shutdown(0)
     port.go_on()
     await until(lambda: not port.scheduler.queue.calls)
     assert (await client.status(), await stored(port.sqs)) == (None, 0)
@@ -215,7 +232,7 @@ async def test_a_client_that_does_not_wait_for_its_refusals_piles_none_up(port, 
 
 
 async def test_made_up_names_get_a_bounded_number_of_shares(port, monkeypatch):
-    monkeypatch.setattr(connection_admission, "CLAIMED_FLOWS_MAX", 4)
+    monkeypatch.setattr(waiting_connections, "CLAIMED_FLOWS_MAX", 4)
     held = await port.hold(20, "made-up-{}")
     assert len(port.scheduler.queue.flows) == 5
     port.go_on()
@@ -256,3 +273,83 @@ async def test_abandoned_connections_take_no_turn(port):
     assert port.scheduler.queue.pop.call_count == 1
     stays.socket.sendall(request()[10:])
     assert await stays.status() == 200
+
+
+# --- calls that are served while their connections stay parked ---
+
+
+@pytest.fixture
+async def served(port, monkeypatch):
+    monkeypatch.setattr(waiting_connections.WaitingConnections, "_has_backlog", lambda _, flow: flow == FLOW)
+    (client,) = await port.hold(1)
+    port.go_on()
+    assert await client.status() == 200
+    assert len(port.server.unopened) == 1
+    return client
+
+
+async def test_behind_a_backlog_calls_wait_in_groups_and_their_connections_are_not_opened(port):
+    opened = await port.hold(waiting_connections.BACKLOG_CALLS_MIN)
+    later = [port.connect(request(call=str(number))) for number in range(100)]
+    await until(lambda: port.scheduler.queue.calls == len(opened) + 100)
+    assert len(port.scheduler.queue.flows[newcomers.unverified(FLOW)].waiters) < len(opened) + 20
+    port.go_on()
+    assert {await client.status() for client in opened + later} == {200}
+    assert len({json.loads(one.answer.partition("\r\n\r\n")[2])["MessageId"] for one in later}) == 100
+    assert (len(port.server.unopened), await stored(port.sqs)) == (100, len(opened) + 100)
+    assert {await client.call(call=f"again-{number}") for number, client in enumerate(later[:5])} == {200}
+    assert len(port.server.unopened) == 95
+
+
+async def test_a_calls_latency_includes_its_wait_before_it_was_parsed(port):
+    (client,) = await port.hold(1)
+    await asyncio.sleep(0.2)
+    port.go_on()
+    assert await client.status() == 200
+    assert list(port.sqs.log.successes)[-1].seconds >= 0.19
+
+
+async def test_a_served_connection_waits_under_its_key_and_a_hang_up_cancels_its_call(port, served):
+    await port.hold(0)
+    served.socket.sendall(request(call="gone"))
+    await until(lambda: FLOW in port.scheduler.queue.flows)
+    served.socket.close()
+    await until(lambda: not port.scheduler.queue.flows)
+    port.go_on()
+    assert (len(port.server.unopened), await stored(port.sqs)) == (0, 1)
+
+
+async def test_a_pipelined_request_waits_for_the_call_before_it(port, served):
+    await port.hold(0)
+    served.socket.sendall(request(call="second"))
+    await until(lambda: port.scheduler.queue.calls)
+    served.socket.sendall(request("missing", call="third"))
+    await until(lambda: not port.server.parking._watched)
+    port.go_on()
+    assert [await served.status(), await served.status(), await served.call(call="fourth")] == [200, 400, 200]
+
+
+async def test_another_key_on_a_served_connection_is_checked(served):
+    assert [await served.call(key="stranger"), await served.call(key="b")] == [403, 200]
+
+
+async def test_a_served_connection_has_the_idle_time_once_it_is_opened(port, served):
+    port.server.bounds = ConnectionBounds(first_head_seconds=0.01)
+    assert await served.call("quiet", call="opens") == 200
+    await asyncio.sleep(0.05)
+    assert not port.server.unopened
+    assert await served.call(call="later") == 200
+
+
+async def test_a_bug_ends_only_its_own_connection(port, served, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(port.server.application, "begin", Mock(side_effect=RuntimeError))
+        assert await served.call(call="bug") is None
+    assert await port.first.call(call="other") == 200
+
+
+async def test_passes_pause_for_as_long_as_they_have_worked(monkeypatch):
+    lot = parking.Parking(1, 1)
+    monkeypatch.setattr(parking, "time", Mock(monotonic=Mock(side_effect=[1.08, 1.16, 1.24, 9.0])))
+    assert [lot._charge(began_s) for began_s in (1.0, 1.08, 1.16)] == pytest.approx([-0.02, 0.06, 0.14])
+    assert lot._charge(1.4) < 0, "a stall is no work"
