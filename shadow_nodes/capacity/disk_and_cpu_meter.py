@@ -17,6 +17,7 @@ import msgspec
 
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Load
+from shadowq.runtime.cpu_meter import CpuMeter
 from shadowq.runtime.resident_memory import resident_bytes
 
 LOAD_INTERVAL_SECONDS = 1.0
@@ -58,6 +59,7 @@ class LoadMeter:
         self._written_s = self._disk_busy = 0.0
         self._wall = time.monotonic()
         self._cpu = time.process_time()
+        self._loop = CpuMeter()
         self._disk_has_room = True
 
     def measure(self, shards: int, reusable_bytes: int) -> Load:
@@ -72,7 +74,8 @@ class LoadMeter:
         self._disk_has_room = disk_has_room(disk.free + reusable_bytes, disk.total, self._disk_has_room)
         short_of = "" if self._disk_has_room else "disk"
         free = disk.free / disk.total
-        return Load(share, resident_bytes(), disk.free, free, shards, self._disk_has_room, short_of, self._disk_busy)
+        busy = self._disk_busy, self._loop.share()
+        return Load(share, resident_bytes(), disk.free, free, shards, self._disk_has_room, short_of, *busy)
 
 
 def disk_has_room(free_bytes: int, total_bytes: int, had_room: bool) -> bool:

@@ -359,6 +359,8 @@ class Load(Value, frozen=True):
     disk_busy: float = 0.0
     """The share of about the last second that the node spent in writes. As with iostat's %util, 1 need not be the
     limit: larger batches may still carry more."""
+    loop_busy: float = 0.0
+    """The share of the time that its event loop ran, or waited for a processor, as under a CPU limit."""
 
     @property
     def disk_has_room(self) -> bool:

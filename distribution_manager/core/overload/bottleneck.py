@@ -7,6 +7,7 @@ from collections.abc import Collection
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.overload.congestion_window import DELAY_MS
+from shadowq.protocol.node_messages import Load
 from shadowq.protocol.saturation import DISK, LINK, MANAGER_CPU, NODE_CPU, Bottleneck
 
 BUSY_SHARE = 0.7
@@ -14,6 +15,11 @@ BUSY_DISK_SHARE, FULL_SHARE = 0.5, 0.85
 """A disk at its quota is busy only while it stalls. Beside it, a processor has to be nearly full to be named."""
 IDLE_SHARE = 0.3
 """A processor or disk that is less busy is never named."""
+
+
+def _disk_busy(load: Load) -> float:
+    """Writes also take long if the node mostly waits for a processor."""
+    return load.disk_busy if load.loop_busy - load.cpu < max(IDLE_SHARE, load.disk_busy / 2) else 0.0
 
 
 def bottleneck_of(env: Environment, owner: str, nodes: Collection[str]) -> Bottleneck:
@@ -27,9 +33,9 @@ def bottleneck_of(env: Environment, owner: str, nodes: Collection[str]) -> Bottl
         return max(sorted((value, node) for node, value in values.items())[: quorum(len(nodes))], default=(0, ""))
 
     cpu, manager = max((env.cpu, me), ((view and view.cpu) or 0.0, owner))
-    node_cpu, node = of_quorum({node: link.load.cpu for node, link in linked.items()})
+    node_cpu, node = of_quorum({node: max(link.load.cpu, link.load.loop_busy) for node, link in linked.items()})
     busiest = Bottleneck(MANAGER_CPU, manager) if cpu >= node_cpu else Bottleneck(NODE_CPU, node)
-    disk_busy, disk = of_quorum({node: link.load.disk_busy for node, link in linked.items()})
+    disk_busy, disk = of_quorum({node: _disk_busy(link.load) for node, link in linked.items()})
     if max(cpu, node_cpu) >= (FULL_SHARE if disk_busy >= BUSY_DISK_SHARE else BUSY_SHARE):
         return busiest
     if view is None:

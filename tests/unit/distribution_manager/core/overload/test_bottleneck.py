@@ -5,7 +5,8 @@ from unittest.mock import Mock
 import pytest
 
 from distribution_manager.core.overload.bottleneck import bottleneck_of
-from shadowq.protocol.saturation import DISK, MANAGER_CPU
+from shadowq.protocol.node_messages import Load
+from shadowq.protocol.saturation import DISK, MANAGER_CPU, NODE_CPU
 
 
 @pytest.mark.parametrize(
@@ -13,6 +14,13 @@ from shadowq.protocol.saturation import DISK, MANAGER_CPU
     [(0.69, 0.3, MANAGER_CPU), (0.75, 0.4, MANAGER_CPU), (0.9, 1, MANAGER_CPU), (0.75, 0.6, DISK), (0.3, 0.4, DISK)],
 )
 def test_a_disk_at_its_quota_is_named_unless_a_processor_is_nearly_full(cpu, disk_busy, named):
-    node = Mock(load=Mock(cpu=0.2, disk_busy=disk_busy), round_trip=Mock(queued_ms=0))
+    node = Mock(load=Load(cpu=0.2, disk_busy=disk_busy), round_trip=Mock(queued_ms=0))
     env = Mock(cpu=cpu, links=Mock(managers={}, nodes={"n": node}))
+    assert bottleneck_of(env, "m", ["n"]).resource == named
+
+
+@pytest.mark.parametrize(("loop_busy", "named"), [(0.6, NODE_CPU), (0.25, DISK)])
+def test_a_cpu_limit_that_slows_a_nodes_writes_is_not_blamed_on_its_disk(loop_busy, named):
+    node = Mock(load=Load(cpu=0.1, disk_busy=0.65, loop_busy=loop_busy), round_trip=Mock(queued_ms=0))
+    env = Mock(cpu=0.3, links=Mock(managers={}, nodes={"n": node}))
     assert bottleneck_of(env, "m", ["n"]).resource == named
