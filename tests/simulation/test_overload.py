@@ -54,6 +54,17 @@ def test_a_window_near_its_links_capacity_does_not_overshoot_after_a_probe(link)
     assert goodput(sends, 4, 8) > 0.9 * link / 100_000
 
 
+@pytest.mark.parametrize("link", [8e6, 10e6])
+def test_remote_sends_fill_a_link_although_their_answers_wait_behind_replication(link):
+    world = LoadedWorld(Capacities(link=link), fsync_us=4 * MS)
+    calm = world.produce("b", [0], 100, 20, 1)
+    world.run_until(1)
+    quiet, sends = world.produce("b", [0], 100, 20, 9), world.produce("b", [1], 250_000, 2 * link / 250_000, 9)
+    world.run_until(10)
+    assert percentile(quiet, 0.99) < 3 * percentile(calm, 0.99)
+    assert goodput(sends, 4, 9) > 0.85 * link / 250_000
+
+
 def test_a_few_busy_callers_are_held_back_only_beside_a_quiet_client():
     world = LoadedWorld(Capacities(link=6e6))
     waiting = world.managers["ma"].core.shedding.waiting_calls

@@ -24,9 +24,9 @@ DELAY_SHARE = 0.15
 """Of the base latency at the owner, if that is more: slow disks are uneven, too."""
 SLACK_BYTES = 1 * KIB
 """A window may queue the geometric mean of this and its size on top of that delay."""
-ANSWER_WAIT_BYTES = 256 * KIB
-"""A remote owner's answer may wait on its link behind the next operation's replication, however small the window is.
-The target delay covers that up to this size."""
+ANSWER_WAIT_SHARE = 0.73
+"""A remote owner's answer waits on its link behind the next operation's replication, however small the window is.
+The slack covers this share of an operation, and the target delay the rest."""
 ROUNDS_PER_OPERATION = 3
 BURST_MS = 5
 PACING_GAIN = 1.03
@@ -54,23 +54,59 @@ QUIET_DRIFT_MS = 0.1
 FAR_TOO_LARGE = 0.4
 """If this share of a window stays queued, it is cut off at once."""
 PROBE_INTERVAL_MS = 2_000
-PROBE_SHARE = 0.7
+PROBE_SHARE_MIN, PROBE_SHARE_MAX, PROBE_MARGIN = 0.35, 0.7, 1.1
+"""Of the flight. A probe keeps about what the same rate would need at the least latency."""
 PROBE_NOISE_SHARE = 0.2
 PROBE_MS_MIN = 160
 """Near managers hold back for long enough that distant ones can measure."""
 BASE_RISE_MAX = 1.6
 """By one probe, which may have met a stall."""
+CREDIBLE_RISE = 0.4
+"""Of the least latency. A base further above that takes two probes, or a busy node's stalls would ratchet it up."""
 
 
 class CongestionWindow:
     """More may be sent while ``flight`` is below ``limit``. The caller counts the flight."""
 
     __slots__ = (  # without them, CPython is slow to read more than 30 attributes
-        "_base_cost", "_byte_ms", "_bytes", "_cut_ms", "_full_ms", "_held_size", "_held_until_ms", "_is_probed",
-        "_last_ms", "_late_since", "_latency_ms", "_needed_size", "_next_probe_ms", "_probe_end_ms", "_probe_limit",
-        "_probe_ms", "_probed", "_quiet_late_ms", "_quiet_ms", "_quota", "_ramp_gain", "_ramps_up", "_refilled_ms",
-        "_size_before", "_unix_ms", "_unprobed_ms", "_usual_cost", "base_ms", "flight", "lacks_cores", "limit",
-        "next_send_ms", "ramped_ms", "round_ms", "size", "to_owner_ms",
+        "_base_cost",
+        "_byte_ms",
+        "_bytes",
+        "_credible_ms",
+        "_cut_ms",
+        "_full_ms",
+        "_held_size",
+        "_held_until_ms",
+        "_is_probed",
+        "_last_ms",
+        "_late_since",
+        "_latency_ms",
+        "_least_ms",
+        "_needed_size",
+        "_next_probe_ms",
+        "_probe_end_ms",
+        "_probe_limit",
+        "_probe_ms",
+        "_probed",
+        "_quiet_late_ms",
+        "_quiet_ms",
+        "_quota",
+        "_ramp_gain",
+        "_ramps_up",
+        "_refilled_ms",
+        "_size_before",
+        "_unix_ms",
+        "_unprobed_ms",
+        "_usual_cost",
+        "base_ms",
+        "flight",
+        "lacks_cores",
+        "limit",
+        "next_send_ms",
+        "ramped_ms",
+        "round_ms",
+        "size",
+        "to_owner_ms",
     )  # fmt: skip
 
     def __init__(self, unix_ms: Callable[[], int], size: float = 0) -> None:
@@ -112,6 +148,10 @@ class CongestionWindow:
         """The cost and latency of what was sent during the probe."""
         self._base_cost = 0
         """The mean cost of the operations by which the base was measured."""
+        self._least_ms = inf
+        """Of an operation of the usual size, since the last probe was due."""
+        self._credible_ms = inf
+        """The next probe raises the base no higher."""
         self._unprobed_ms = 0.0
         """The mean latency before the last probe."""
 
@@ -123,6 +163,8 @@ class CongestionWindow:
             self._quota.acknowledged(cost, latency_ms, now_ms)
         self._bytes += cost
         self._byte_ms += cost * latency_ms
+        if latency_ms < self._least_ms and 2 * cost >= self._usual_cost:
+            self._least_ms = latency_ms
         if latency_ms < self.base_ms and not self._is_probed:
             self.base_ms = latency_ms
             self._base_cost = 0 if self.to_owner_ms else cost  # a remote owner's answers meet transfers on both hops
@@ -144,16 +186,17 @@ class CongestionWindow:
 
     def _resize(self, cost: int, latency_ms: int, now_ms: int, is_limiting: bool) -> None:
         """The slack lets small windows catch up with large ones. It also has a large message's transfer on each hop."""
-        target_ms = self.base_ms + max(DELAY_MS, DELAY_SHARE * (self.base_ms - self.to_owner_ms))
-        if self._usual_cost < HUGE_BYTES:  # rounds that huge operations make long are a queue like any other
-            target_ms += ROUNDS_PER_OPERATION * self.round_ms
+        usual_ms, rounds_ms = self.base_ms, ROUNDS_PER_OPERATION * self.round_ms
+        if self._usual_cost >= HUGE_BYTES:  # their own transfers and rounds are no reason for a longer queue
+            usual_ms, rounds_ms = min(usual_ms, self._quiet_ms), 0
+        target_ms = self.base_ms + max(DELAY_MS, DELAY_SHARE * (usual_ms - self.to_owner_ms)) + rounds_ms
         self._latency_ms += min(1, cost / self.size) * (min(latency_ms, 2 * target_ms) - self._latency_ms)
         self._usual_cost += min(1, 2 * cost / self.size) * (cost - self._usual_cost)
         if 2 * cost >= self._usual_cost:
             self._last_ms = latency_ms
         slack = sqrt(SLACK_BYTES * self.size) + self._hops * max(0, max(cost, self._usual_cost) - self._base_cost)
         if self.to_owner_ms:
-            slack += max(0, self._usual_cost - ANSWER_WAIT_BYTES)
+            slack += ANSWER_WAIT_SHARE * self._usual_cost
         self._full_ms = target_ms + self._latency_ms * slack / self.size
         yields = self.lacks_cores and self._usual_cost >= HUGE_BYTES and self.size > self._least_limit
         gain = min(-LACKING_CORES_GAIN if yields else 1.0, target_ms / latency_ms - 1 + slack / self.size)
@@ -212,6 +255,10 @@ class CongestionWindow:
         if now_ms < max(self._refilled_ms, self.ramped_ms) + 2 * mean_ms:  # distant and growing paths skip probes
             return
         self._bytes, self._byte_ms, self._size_before, self._unprobed_ms = 0, 0, self.size, mean_ms
+        least_ms, self._least_ms = min(self._least_ms, mean_ms), inf
+        self._credible_ms = max(
+            min(self._credible_ms, mean_ms), least_ms + CREDIBLE_RISE * min(least_ms, self._quiet_ms)
+        )
         if mean_ms < self.base_ms - DELAY_MS:
             self._base_cost = 0
         self.base_ms = min(self.base_ms, mean_ms)
@@ -223,14 +270,18 @@ class CongestionWindow:
         if not (self._ramps_up or is_harmless):
             self._probe_ms, self._probe_end_ms = now_ms, now_ms + max(mean_ms, PROBE_MS_MIN)
             self._refilled_ms = self._probe_end_ms + mean_ms * (1.5 if self._is_probed else 0.5)
-            self._probe_limit = max(SIZE_BYTES_MIN, min(self.flight + cost, self.size) * PROBE_SHARE)
+            share = min(max(PROBE_MARGIN * least_ms / mean_ms, PROBE_SHARE_MIN), PROBE_SHARE_MAX)
+            self._probe_limit = max(SIZE_BYTES_MIN, min(self.flight + cost, self.size) * share)
 
     def _learn_base(self) -> None:
         """A probe that has shortened a queue may not have emptied it. So it cannot show that the base has risen."""
         costs, latencies = zip(*self._probed, strict=True)
         cost, probed_ms = fmean(costs, costs), fmean(latencies, costs)
+        if self.to_owner_ms:  # without the answers' wait, which the slack has
+            probed_ms = max(min(latencies), probed_ms * (1 - cost / self._size_before))
         may_rise = self._unprobed_ms - probed_ms < max(DELAY_MS, PROBE_NOISE_SHARE * probed_ms) or not self._is_probed
         rise_ms_max = (BASE_RISE_MAX - 1) * self.base_ms + DELAY_MS if may_rise else 0
+        rise_ms_max, self._credible_ms = min(rise_ms_max, max(0, self._credible_ms - self.base_ms)), probed_ms
         share = 1.0 if probed_ms - self.base_ms <= rise_ms_max else rise_ms_max / (probed_ms - self.base_ms)
         self.base_ms += share * (probed_ms - self.base_ms)
         self._base_cost += int(share * (cost - self._base_cost))
@@ -252,5 +303,5 @@ class CongestionWindow:
         self.base_ms, self._is_probed, self._ramps_up = inf, False, True
         self._base_cost, self._probed, self._ramp_gain = 0, [], RAMP_GAIN
         self._probe_end_ms = self._refilled_ms = self._held_until_ms = -inf
-        self._quiet_ms, self._quota = inf, QuotaDetector()
+        self._quiet_ms, self._credible_ms, self._quota = inf, inf, QuotaDetector()
         self.size = max(self.size, self._size_before)

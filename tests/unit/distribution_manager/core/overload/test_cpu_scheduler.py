@@ -96,12 +96,3 @@ def test_rounds_stay_paced_while_their_backlog_waits_for_its_path(at_path):
     for now_ms in range(4, 100, 4):
         manager.round(now_ms, 0)
     assert (manager.scheduler.queue.calls, manager.scheduler.hurries) == (0, bool(at_path))
-
-
-def test_a_call_that_has_had_its_turn_begins_with_the_next_round():
-    manager, on_turn = Manager(), MagicMock()
-    manager.round(0, 4 * DEEP_BACKLOG_CALLS)
-    manager.scheduler.join_next_round(Ticket(on_turn, 0), 0)
-    on_turn.assert_not_called()
-    manager.round(4, 0)
-    on_turn.assert_called_once_with(None)

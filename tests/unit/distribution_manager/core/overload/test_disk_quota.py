@@ -76,3 +76,15 @@ def test_a_quota_is_forgotten_after_a_long_pause():
     assert detector.size_max < 2 * TRIP_MS * CAPACITY
     detector.acknowledged(CAPACITY, TRIP_MS, RAMP_MS + REMEMBERED_MS)
     assert detector.size_max == inf
+
+
+def test_a_saturated_node_that_stalls_for_its_checkpoints_does_not_ratchet_the_window_up():
+    chance = random.Random(0)
+
+    def written_ms(now_ms, size):
+        work_ms = size / CAPACITY
+        return now_ms + int(1 + 0.6 * work_ms + (60 + work_ms) * (chance.random() < work_ms / 200))
+
+    runs = [flood(25_000, 100 * CAPACITY, written_ms) for _ in range(10)]
+    assert fmean(used for used, _ in runs) > 0.65, "its stalls take about 30 %"
+    assert median(p99_ms for _, p99_ms in runs) < 10 * TRIP_MS
