@@ -10,14 +10,6 @@ from prometheus_client.core import HistogramMetricFamily
 from prometheus_client.samples import Exemplar
 
 
-def count_in_buckets(counts: list[int], bounds: Sequence[float], values: Sequence[float]) -> None:
-    if any(values):
-        for value in values:
-            counts[bisect_left(bounds, value)] += 1
-    else:  # a flood's refusals
-        counts[bisect_left(bounds, 0)] += len(values)
-
-
 class Histogram:
     """``bounds``: rising. One more bucket counts all greater values. Use it in one thread."""
 
@@ -34,8 +26,12 @@ class Histogram:
         self.sum += value
 
     def observe(self, *values: float) -> None:
-        count_in_buckets(self._counts, self._bounds, values)
-        self.sum += sum(values)
+        if total := sum(values):
+            self.sum += total
+            for value in values:
+                self._counts[bisect_left(self._bounds, value)] += 1
+        else:  # a flood's refusals
+            self._counts[0] += len(values)
 
     def add_exemplar(self, exemplar: Exemplar) -> None:
         """Each bucket keeps its last one."""

@@ -11,6 +11,7 @@ Invariant: the text is made in slices (slices.py), so clients' requests hardly w
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 from heapq import heappush, heappushpop
@@ -23,7 +24,6 @@ from distribution_manager.core.shard.owner import ShardOwner
 from distribution_manager.driver import ManagerDriver
 from shadowq.protocol.commands import ShardKey
 from shadowq.runtime.slices import in_slices, one_by_one
-from shadowq.telemetry.histogram import count_in_buckets
 
 QUEUES_SHOWN_MAX = 1_000
 """Each of the two parts has at most this many queues."""
@@ -124,9 +124,14 @@ class QueueMetrics:
                 self._forget_half()
             requests = self._requests[queue] = QueueRequests()
         requests.codes[code] += len(seconds)
-        if operation in _SENDS:
-            count_in_buckets(requests.buckets, SEND_SECONDS, seconds)
-            requests.send_seconds += sum(seconds)
+        if operation not in _SENDS:
+            return
+        if total := sum(seconds):
+            requests.send_seconds += total
+            for one in seconds:
+                requests.buckets[bisect_left(SEND_SECONDS, one)] += 1
+        else:  # a flood's refusals
+            requests.buckets[0] += len(seconds)
 
     def _forget_half(self) -> None:
         ranked = sorted(self._requests.items(), key=lambda item: item[1].rank, reverse=True)
