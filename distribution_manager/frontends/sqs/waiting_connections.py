@@ -27,6 +27,7 @@ from shadowq.protocol.saturation import Bottleneck
 
 BACKLOG_CALLS_MIN = 64
 GROUP_COST_MAX = ROUND_COST // 8
+CHECKS_PER_ITERATION_MAX = 24
 CLAIMED_FLOWS_MAX = 128
 """Further ones wait by their address. Otherwise, made-up names would give each connection a share."""
 EVICTED_AFTER_MS_MAX = 700
@@ -46,17 +47,21 @@ class WaitingConnections:
         self._calls = ParkedCalls(self.server)
         self._by_flow: dict[FlowId, dict[NewConnection, tuple[Ticket, Group]]] = defaultdict(dict)
         """Each group by its first connection."""
+        self._signed: deque[Skimmed[NewConnection]] = deque()
+        """On connections where their key has signed before. They are checked soon, and then wait under it."""
         self._by_address: dict[str, deque[tuple[NewConnection, Ticket]]] = defaultdict(deque)
 
     def add(self, kind: CallKind, calls: Group) -> None:
-        flow, unchecked = kind.flow, []
+        flow, signed, unchecked = kind.flow, Group(), Group()
         stay = flow[2] != RECEIVES and self._has_backlog(flow)
         for call in calls:
             connection = call[0]
             connection.stays_parked = stay
             self.server.parking.hold(connection)
-            if not (connection.caller and self._begin(connection, kind)):
-                unchecked.append(call)
+            (signed if connection.caller else unchecked).append(call)
+        if signed and not self._signed:
+            self.server.loop.call_soon(self._check_some)
+        self._signed += signed
         if flow not in self._by_flow and len(self._by_flow) >= CLAIMED_FLOWS_MAX:
             for call in unchecked:
                 self.add_by_address(call[0])
@@ -68,9 +73,16 @@ class WaitingConnections:
         queue = self._scheduler.queue
         return queue.calls >= BACKLOG_CALLS_MIN and (flow in queue.flows or unverified(flow) in queue.flows)
 
-    def _begin(self, connection: NewConnection, kind: CallKind) -> bool:
-        """False: it must be opened first. A receive's answer may be large."""
-        return kind.flow[2] != RECEIVES and self._calls.begin(connection, kind.shape)
+    def _check_some(self) -> None:
+        if len(self._signed) > CHECKS_PER_ITERATION_MAX:
+            self.server.loop.call_soon(self._check_some)
+        for _ in range(min(len(self._signed), CHECKS_PER_ITERATION_MAX)):
+            self._begin(*self._signed.popleft()[:2])
+
+    def _begin(self, connection: NewConnection, kind: CallKind) -> None:
+        """A receive's answer may be large, and needs an open connection."""
+        if kind.flow[2] == RECEIVES or not self._calls.begin(connection, kind.shape):
+            self._calls.open(connection)
 
     def _enqueue(self, kind: CallKind, calls: Group, stay: bool) -> None:
         mean_bytes = sum([len(call[0].data) for call in calls]) // len(calls)
@@ -93,8 +105,7 @@ class WaitingConnections:
         waited_s = time.perf_counter() - since_s
         for connection, _, _, _ in group:
             connection.waited_s = waited_s
-            if not self._begin(connection, kind):
-                self._calls.open(connection)
+            self._begin(connection, kind)
 
     def evict(self, flow: FlowId, count: int) -> Group:
         """Removes about so many of the newest, but leaves a backlog."""
