@@ -12,12 +12,13 @@ import itertools
 import re
 import uuid
 from collections import deque
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 import msgspec
 
-from shadowq.contrib.sqs_client import _signed_headers
+from shadowq.contrib.sqs_client import Address, _signed_headers
 
 if TYPE_CHECKING:
     from benchmarks.credentials import Credentials
@@ -90,14 +91,21 @@ class _Connection(asyncio.Protocol):
 class SqsClient:
     """``connections`` is the largest number of calls in flight; further calls wait. Use it with ``async with``.
 
-    With ``credentials``, it uses TLS and signs each request anew.
+    With ``credentials``, it uses TLS and signs each request anew. With only a ``signer``, equal calls share a signature.
     """
 
-    def __init__(self, endpoint: str, connections: int = 64, credentials: Credentials | None = None) -> None:
+    def __init__(
+        self,
+        endpoint: str,
+        connections: int = 64,
+        credentials: Credentials | None = None,
+        signer: Address | None = None,
+    ) -> None:
         parts = urlsplit(endpoint)
         self.host, self.port = parts.hostname or "127.0.0.1", parts.port or 80
         self.calls = 0
-        self._credentials = credentials
+        self._credentials, self._signer = credentials, credentials.signer if credentials else signer
+        self._sign = self._signed_head if credentials else lru_cache(self._signed_head)
         self._free: deque[_Connection | None] = deque([None] * connections)
         self._waiting: deque[asyncio.Future[None]] = deque()
         self._headers: dict[str, bytes] = {}
@@ -124,8 +132,8 @@ class SqsClient:
 
     async def call_encoded(self, operation: str, body: bytes) -> bytes:
         """Sends an encoded body, which saves time for repeated calls. Raises CallError, ConnectionError."""
-        if self._credentials:
-            head = self._signed_head(self._credentials, operation, body)
+        if self._signer:
+            head = self._sign(operation, body)
         elif not (head := self._headers.get(operation, b"")):
             head = self._headers[operation] = self._head(operation)
         while not self._free:
@@ -157,8 +165,9 @@ class SqsClient:
             f"Authorization: {AUTHORIZATION}\r\n{self._head_end}"
         ).encode()
 
-    def _signed_head(self, credentials: Credentials, operation: str, body: bytes) -> bytes:
-        headers = _signed_headers(credentials.signer, f"{self.host}:{self.port}", operation, body)
+    def _signed_head(self, operation: str, body: bytes) -> bytes:
+        assert self._signer is not None
+        headers = _signed_headers(self._signer, f"{self.host}:{self.port}", operation, body)
         lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
         return f"POST / HTTP/1.1\r\n{lines}{self._head_end}".encode()
 

@@ -14,6 +14,7 @@ from typing import Any, Protocol
 from prometheus_client.parser import text_string_to_metric_families
 
 from benchmarks.client import SqsClient
+from benchmarks.credentials import Credentials
 from benchmarks.failover.network import ADDRESS, LINK_PORT, NODE_PORT, REGIONS, Processes
 from benchmarks.failover.scenarios import FAILING
 from shadowq.client.admin import AdminClient
@@ -65,6 +66,8 @@ class ShadowQ:
 
     def __init__(self, processes: Processes) -> None:
         self._processes = processes
+        self.credentials: Credentials | None = None
+        """If set before the start, calls must be signed with its key."""
         self._queues: Mapping[str, str] = {}
         self._secret = processes.folder / "secret"
         self._secret.touch(0o600)
@@ -85,6 +88,8 @@ class ShadowQ:
         manager = [sys.executable, "-m", "distribution_manager", "manager", f"--name=manager-{region}", *common]
         manager += [f"--listen={host}:{SQS_PORT}", f"--link-listen={host}:{LINK_PORT}", "--allow-anonymous"]
         manager += [f"--grpc-listen={host}:{GRPC_PORT}", f"--etcd={','.join(addresses(ETCD_PORT))}"]
+        if self.credentials:
+            manager += ["--require-auth", f"--keys-file={self.credentials.access_keys}"]
         commands: dict[str, list[Any]] = {"etcd": etcd, "node": node, "manager": manager}
         for name, command in commands.items():
             self._processes.start(region, name, command)
@@ -100,7 +105,8 @@ class ShadowQ:
 
     def create(self, queues: Mapping[str, str]) -> None:
         async def create_all() -> None:
-            async with SqsClient(f"http://{ADDRESS[FAILING]}:{SQS_PORT}", MOVES_AT_ONCE) as client:
+            signer = self.credentials.signer if self.credentials else None
+            async with SqsClient(f"http://{ADDRESS[FAILING]}:{SQS_PORT}", MOVES_AT_ONCE, signer=signer) as client:
                 await asyncio.gather(*(create(client, *queue) for queue in queues.items()))
 
         async def create(client: SqsClient, name: str, region: str) -> None:

@@ -52,6 +52,7 @@ def parse() -> argparse.Namespace:
     add("--disk-mb", type=positive, default=10.0, help="MB/s of a scarce disk (default: 10)")
     add("--cpu-share", type=positive, default=0.25, help="cores of a scarce manager; 1: no limit (default: 0.25)")
     add("--batch", type=int, default=10, help="messages per send to a scarce manager (default: 10)")
+    add("--signed", action="store_true", help="managers check signatures; not for the case dark")
     add("--keep", type=Path, metavar="DIR", help="keep the logs, the data and every call there")
     add("--or-skip", action="store_true", help="succeed if this machine cannot run the benchmark, as without root")
     options = parser.parse_args()
@@ -59,6 +60,8 @@ def parse() -> argparse.Namespace:
         parser.error(f"there is no case {unknown[0]!r}: choose from {', '.join(CASES)}")
     if any(number is not None and number < 1 for number in (options.queues, options.body_bytes)):
         parser.error("--queues and --body-bytes must be at least 1")
+    if options.signed and "dark" in options.cases:
+        parser.error("--signed: name the cases, without dark")
     return options
 
 

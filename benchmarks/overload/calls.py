@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
 from benchmarks.measuring import Timings
+from shadowq.contrib.sqs_client import Address
 
 Outcome = Literal["ok", "refused", "failed"]
 """``refused``: the server asked the client to back off. ``failed``: any other error, or no answer."""
@@ -39,6 +40,7 @@ class Load:
     batch: int = 1
     lead_s: float = 0.0
     operation: Literal["send", "receive", "attributes"] = "send"
+    signer: Address | None = None
 
 
 class Call(NamedTuple):

@@ -58,7 +58,7 @@ def _raise_if_throttled(error: Exception) -> None:
 
 
 async def _sqs(load: Load) -> MakeCall:
-    client, body = SqsClient(endpoint(load.site), IN_FLIGHT_MAX), _body(load)
+    client, body = SqsClient(endpoint(load.site), IN_FLIGHT_MAX, signer=load.signer), _body(load)
 
     async def call(queue: str) -> None:
         url = queue_url(load.site, queue)

@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from benchmarks.client import Json, SqsClient
+from benchmarks.credentials import Credentials
 from benchmarks.failover.cluster import Cluster, ShadowQ
 from benchmarks.failover.network import REGIONS, Processes
 from benchmarks.failover.runs import start_cluster, wait_until
@@ -41,6 +42,7 @@ class Settings:
     queues: int | None
     body_bytes: int | None
     batch: int
+    signed: bool
 
 
 class Counts(NamedTuple):
@@ -83,12 +85,15 @@ class Testbed:
 
     def start(self, *, body_bytes: int = 512, home: str = HOME, clients: str = HOME, queues: int = 1) -> Load:
         """Starts the cluster, with all queues led from ``home``. Returns a load on the loud ones, without a rate."""
-        settings = self.settings
+        settings, signer = self.settings, None
+        if settings.signed and isinstance(self.cluster, ShadowQ):
+            self.cluster.credentials = Credentials(self.processes.folder)
+            signer = self.cluster.credentials.signer
         loud = tuple(f"loud{number}" for number in range(settings.queues or queues))
         start_cluster(self.processes, self.cluster, dict.fromkeys((*loud, QUIET_QUEUE), home))
         wait_until(self.processes, self.cluster.require_leaders)
         site, size = settings.clients or clients, settings.body_bytes or body_bytes
-        return Load(self.cluster.client, site, loud, settings.seconds, body_bytes=size)
+        return Load(self.cluster.client, site, loud, settings.seconds, body_bytes=size, signer=signer)
 
     def peak_per_s(self, load: Load, *callers: int) -> float:
         """The goodput of a closed loop beside the quiet queue, with the best of these numbers of callers.
@@ -145,12 +150,12 @@ class Testbed:
 
 
 def _quiet_beside(load: Load) -> Load:
-    return Load(load.client, load.site, (QUIET_QUEUE,), load.seconds, QUIET_PER_S)
+    return Load(load.client, load.site, (QUIET_QUEUE,), load.seconds, QUIET_PER_S, signer=load.signer)
 
 
 def call_each_queue(load: Load, operation: str, **fields: object) -> list[Json]:
     async def call() -> list[Json]:
-        async with SqsClient(endpoint(load.site)) as client:
+        async with SqsClient(endpoint(load.site), signer=load.signer) as client:
             requests = ({"QueueUrl": queue_url(load.site, queue), **fields} for queue in load.queues)
             return await asyncio.gather(*(client.call(operation, request) for request in requests))
 
