@@ -1,7 +1,7 @@
-"""Which calls a full flow takes from *newcomers*: connections that are new, or whose last call was refused.
+"""Which calls a full flow takes from *newcomers*: connections that are new or parked.
 
-Model: it takes far less CPU time to keep serving some connections and to keep refusing the others, than to do both on
-all of them. So a flow that has been full takes newcomers only if its backlog runs low, and a few more, so that
+Model: it takes far less CPU time to keep serving open connections than to park them and bring others back.
+So a flow that has been full takes newcomers only if its backlog runs low, and a few more, so that
 connections take turns. Its other calls are refused only if it is full again.
 Invariant: a flow that has not lately been refused takes all newcomers.
 """
