@@ -91,7 +91,7 @@ class _Connection(asyncio.Protocol):
 class SqsClient:
     """``connections`` is the largest number of calls in flight; further calls wait. Use it with ``async with``.
 
-    With ``credentials``, it uses TLS and signs each request anew. With only a ``signer``, equal calls share a signature.
+    With ``credentials``, it uses TLS and signs each request anew. With a ``signer``, equal calls share a signature.
     """
 
     def __init__(

@@ -21,7 +21,7 @@ from typing import NamedTuple, Protocol, cast
 from distribution_manager.frontends.http.application import Application, Cancellable, ConnectionBounds
 from distribution_manager.frontends.http.byte_budget import SMALL_BYTES_MAX, ByteBudget
 from distribution_manager.frontends.http.head_shapes import HeadShape
-from distribution_manager.frontends.http.messages import Headers, HttpRequest, HttpResponse, Problem
+from distribution_manager.frontends.http.messages import Connection, Headers, HttpRequest, HttpResponse, Problem
 from distribution_manager.frontends.http.parking import READ_BYTES_MAX, Parked, Parking
 from distribution_manager.frontends.http.request_parser import HEAD_BYTES_MAX, BadRequestError, RequestReader
 from shadowq.net.hang_ups import has_hung_up
@@ -119,13 +119,11 @@ class Server(Protocol):
 class HttpConnection(asyncio.Protocol):
     """``transport``: None before the connection is made and after it is lost."""
 
-    def __init__(
-        self, server: Server, early_data: bytes = b"", waited_s: float | None = None, *, is_new: bool = True
-    ) -> None:
-        """``early_data``: read before the connection was opened. With ``waited_s``, it is one small request."""
+    def __init__(self, server: Server, early_data: bytes = b"", unopened: Connection | None = None) -> None:
+        """``early_data``: read while it was ``unopened``. If that has had its turn, it is one small request."""
         self.transport: asyncio.Transport | None = None
-        self.caller: str | None = None
-        self.waited_s = waited_s
+        self.caller, self.waited_s = (None, None) if unopened is None else (unopened.caller, unopened.waited_s)
+        self._unopened = unopened
         self._parked: Parked | None = None
         self._server = server
         self._loop = server.loop
@@ -148,7 +146,7 @@ class HttpConnection(asyncio.Protocol):
         """Writing is paused while there is one."""
         self._ending = False
         """The last answer is written. What still arrives is dropped."""
-        self._last_status = 0 if is_new else 200
+        self._last_status = 0 if self.caller is None else 200
         self._refusals_unread = 0
         """Bytes of refusals that the client does not read."""
         self._held = 0
@@ -164,6 +162,10 @@ class HttpConnection(asyncio.Protocol):
     @property
     def closed(self) -> bool:
         return self.transport is None
+
+    @property
+    def identity(self) -> Connection:
+        return self._unopened or self
 
     def has_hung_up(self) -> bool:
         return has_hung_up(self.transport)

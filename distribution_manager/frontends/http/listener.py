@@ -55,8 +55,11 @@ class NewConnection(Parked):
 
     @property
     def closed(self) -> bool:
-        """Also once it is opened: another object then stands for it."""
-        return self.descriptor < 0
+        return self.socket.fileno() < 0
+
+    @property
+    def identity(self) -> NewConnection:
+        return self
 
     def has_hung_up(self) -> bool:
         return self.descriptor < 0 or peer_has_closed(self.descriptor)
@@ -65,7 +68,7 @@ class NewConnection(Parked):
         self.listener.open(self, protocol)
 
     def close(self) -> None:
-        if not self.closed:
+        if self.descriptor >= 0:
             self.listener.drop(self)
         work, self.work, self.running = self.work, None, None
         if work is not None:
@@ -180,7 +183,7 @@ class Listener:
 
     def open(self, connection: NewConnection, protocol: Callable[[], asyncio.Protocol]) -> None:
         self.unopened.remove(connection)
-        connection.descriptor = -1
+        connection.descriptor, connection.data = -1, b""
         self._opening[connection.socket] = self._loop.create_task(self._open(connection.socket, protocol))
 
     def drop(self, connection: NewConnection) -> None:

@@ -80,6 +80,10 @@ class Connection(Protocol):
     """How long its next request has waited for the application, unparsed. None: it has not had its turn."""
 
     @property
+    def identity(self) -> Connection:
+        """The same before and after the connection is opened."""
+
+    @property
     def closed(self) -> bool: ...
     def has_hung_up(self) -> bool: ...
 

@@ -1,7 +1,9 @@
 """Serves requests on unopened connections (parking.py), and then opens those that are not to stay parked.
 
 Only for requests that came in one read, and whose answers are small.
-Invariants: as on an open connection, requests run one at a time, and a hang-up cancels them.
+A connection goes from watched to *held* when its request is admitted, is ``running`` from its turn until its answer,
+and is then watched again or opened.
+Invariants: requests run one at a time. A hang-up cancels one, unless the client has pipelined another.
 """
 
 from __future__ import annotations
@@ -66,6 +68,5 @@ class ParkedCalls:
         if connection.has_hung_up():
             connection.close()
             return False
-        is_new = connection.caller is None
-        connection.open(partial(HttpConnection, self._server, connection.data, connection.waited_s, is_new=is_new))
+        connection.open(partial(HttpConnection, self._server, connection.data, connection))
         return True

@@ -141,7 +141,7 @@ class HttpServer:
         return HttpResponse(b"ready\n", headers)
 
     def turn_away(self, *, on: bool) -> None:
-        """Makes clients choose a server again, by DNS or a balancer: idle ones at once, others with their next 503."""
+        """Makes clients choose a server again, by DNS or a balancer: idle open ones now, others with a 503."""
         if on and not self.turns_away:
             for connection in list(self.connections):
                 connection.close_if_idle()

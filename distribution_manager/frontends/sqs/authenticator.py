@@ -50,7 +50,7 @@ class SignatureAuthenticator:
         """Raises SqsError; UnauthenticatedError; ThrottledError; UnreadableValueError."""
         claim, key = self._identify(request)
         check(claim, key.signing_keys, request)
-        key.count_request(request.connection, self.monotonic_s())
+        key.count_request(None if request.connection is None else request.connection.identity, self.monotonic_s())
         return key.principal
 
     def _identify(self, request: HttpRequest) -> tuple[Claim, AccessKey | SessionKey]:

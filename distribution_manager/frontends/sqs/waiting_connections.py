@@ -23,6 +23,7 @@ from distribution_manager.frontends.http.parked_calls import ParkedCalls
 from distribution_manager.frontends.http.server import HttpServer
 from distribution_manager.frontends.sqs.admission import undecoded_cost
 from distribution_manager.frontends.sqs.call_kinds import CallKind, Skimmed
+from shadowq.net.hang_ups import closed_by_peers
 from shadowq.protocol.saturation import Bottleneck
 
 BACKLOG_CALLS_MIN = 64
@@ -58,7 +59,7 @@ class WaitingConnections:
             connection = call[0]
             connection.stays_parked = stay
             self.server.parking.hold(connection)
-            (signed if connection.caller else unchecked).append(call)
+            (signed if connection.caller else unchecked).append(call)  # without keys, a caller is ""
         if signed and not self._signed:
             self.server.loop.call_soon(self._check_some)
         self._signed += signed
@@ -103,7 +104,10 @@ class WaitingConnections:
             self.refuse(group, refusal)
             return
         waited_s = time.perf_counter() - since_s
-        for connection, _, _, _ in group:
+        connections = {one.descriptor: one for one, _, _, _ in group if one.descriptor >= 0}
+        for descriptor in closed_by_peers(connections):
+            self.server.parking.end(connections.pop(descriptor))
+        for connection in connections.values():
             connection.waited_s = waited_s
             self._begin(connection, kind)
 

@@ -9,6 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from distribution_manager.access.rate_limits import ConnectionLimit
 from distribution_manager.core.overload import load_shedding, newcomers
 from distribution_manager.core.overload.fair_queue import SENDS
 from distribution_manager.frontends.http import head_shapes, parking
@@ -129,8 +130,9 @@ async def test_a_call_that_has_waited_is_not_refused_at_its_turn_but_is_still_au
 
 async def test_a_waiting_call_is_dropped_if_its_client_hangs_up(port):
     gone, stays = await port.hold(2)
+    gone.socket.sendall(request(call="pipelined"))
+    await until(lambda: len(port.server.parking._watched) == 1)
     gone.socket.close()
-    await until(lambda: len(port.server.unopened) == 1)
     port.go_on()
     assert await stays.status() == 200
     assert await stored(port.sqs) == 1
@@ -339,6 +341,17 @@ async def test_a_served_connection_has_the_idle_time_once_it_is_opened(port, ser
     await asyncio.sleep(0.05)
     assert not port.server.unopened
     assert await served.call(call="later") == 200
+
+
+async def test_a_connection_counts_once_against_its_keys_limit_until_it_is_closed(port, served):
+    limit, (unopened,), (other,) = ConnectionLimit(1), port.server.unopened, port.server.connections
+    assert limit.admit(unopened.identity)
+    assert await served.call("quiet", call="opens") == 200
+    await until(lambda: len(port.server.connections) == 2)
+    (opened,) = port.server.connections - {other}
+    assert (limit.admit(other.identity), limit.admit(opened.identity), opened.caller) == (False, True, "a")
+    served.socket.close()
+    await until(lambda: limit.admit(other.identity))
 
 
 async def test_a_bug_ends_only_its_own_connection(port, served, monkeypatch):
