@@ -5,12 +5,15 @@ Invariant: in any span of t seconds a bucket gives at most ``burst + rate * t`` 
 
 from __future__ import annotations
 
+import time
 from typing import Protocol
 
 from shadowq.protocol.errors import RejectedError
 
 BURST_SECONDS = 1.0
 """A bucket holds the tokens of this time, and at least one."""
+SWEPT_PER_MS = 64
+"""A limit looks for closed connections no faster than this. Otherwise a flood's refusals would each look at all."""
 
 
 class ThrottledError(RejectedError):
@@ -61,18 +64,21 @@ class ConnectionLimit:
     Closed connections are removed only when the limit seems to be reached, so that closing one costs nothing.
     """
 
-    __slots__ = ("_connections", "limit")
+    __slots__ = ("_connections", "_next_sweep_s", "limit")
 
     def __init__(self, limit: int) -> None:
-        self.limit = limit
+        self.limit, self._next_sweep_s = limit, 0.0
         self._connections: set[ClientConnection] = set()
 
     def admit(self, connection: ClientConnection) -> bool:
         if not self.limit or connection in self._connections:
             return True
         if len(self._connections) >= self.limit:
+            if (now_s := time.monotonic()) < self._next_sweep_s:
+                return False
             self._connections = {item for item in self._connections if not item.closed}
             if len(self._connections) >= self.limit:
+                self._next_sweep_s = now_s + self.limit // SWEPT_PER_MS / 1000
                 return False
         self._connections.add(connection)
         return True

@@ -6,6 +6,7 @@ import json
 import os
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -208,3 +209,13 @@ def test_connections_count_while_they_are_open() -> None:
     two.closed = True
     assert [limit.admit(item) for item in (three, one)] == [True, True]
     assert ConnectionLimit(0).admit(one)
+
+
+def test_a_flood_of_refused_connections_does_not_sweep_a_large_limit_each_time(monkeypatch):
+    monkeypatch.setattr("distribution_manager.access.rate_limits.time", clock := Mock(monotonic=lambda: 1.0))
+    limit, connections = ConnectionLimit(640), [Mock(closed=False) for _ in range(641)]
+    assert sum(map(limit.admit, connections)) == 640
+    connections[0].closed = True
+    assert not limit.admit(connections[-1])
+    clock.monotonic = lambda: 1.011
+    assert limit.admit(connections[-1])
