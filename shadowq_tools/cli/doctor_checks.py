@@ -41,7 +41,7 @@ REFUSALS: Final = {
     "SignatureDoesNotMatch": "Give these clients the correct secret access key, or synchronize their clocks.",
     "InvalidClientTokenId": "Their access key is revoked or unknown: give them one that shadowq keys list shows.",
     "AccessDenied": "Give them a key that allows it, or change the queue's Policy.",
-    THROTTLED: "Their access key is rate-limited: slow them down, or give them a key with a higher limit.",
+    THROTTLED: "Their access key is at its rate or connection limit: use less, or give them a key with a higher limit.",
     OVERLOADED: "A peak exceeded the capacity of the resource that their errors name: see docs/overload.md.",
 }
 """What to do, by error code. Unsigned requests are left out: every port scanner sends them."""
@@ -429,7 +429,7 @@ def _refused_clients(look: Look) -> Iterator[Finding]:
     for code, remedy in REFUSALS.items():
         if (count := refused[code].total()) > REFUSALS_MAX:
             clients = [client for client, _ in refused[code].most_common()]
-            problem = f"{count} requests from {first_names(clients)} were refused in the last minute"
+            problem = f"at least {count} requests from {first_names(clients)} were refused in the last minute"
             yield Finding("refused", code, problem, f"{remedy} To see them: shadowq log --errors --client {clients[0]}")
 
 
