@@ -29,6 +29,8 @@ from shadowq.protocol.saturation import Bottleneck
 BACKLOG_CALLS_MIN = 64
 GROUP_COST_MAX = ROUND_COST // 8
 CHECKS_PER_ITERATION_MAX = 24
+UNSEEN_COST = 4
+"""For each byte of a first read that is no whole call. The rest is read and parsed as soon as the connection opens."""
 CLAIMED_FLOWS_MAX = 128
 """Further ones wait by their address. Otherwise, made-up names would give each connection a share."""
 EVICTED_AFTER_MS_MAX = 700
@@ -134,7 +136,7 @@ class WaitingConnections:
         else:
             ticket = Ticket(partial(self._on_addresses_turn, connection.remote), 0, refusable=False)
             self._by_address[connection.remote].append((connection, ticket))
-            cost = CONNECTION_COST + HANDSHAKE_COST * connection.is_secure
+            cost = CONNECTION_COST + HANDSHAKE_COST * connection.is_secure + UNSEEN_COST * len(connection.data)
             self.driver.enqueue(ticket, flow, cost, is_new=lambda: False)
 
     def _on_addresses_turn(self, address: str, _refusal: Bottleneck | None) -> None:

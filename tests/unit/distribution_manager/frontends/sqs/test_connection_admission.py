@@ -366,3 +366,12 @@ async def test_passes_pause_for_as_long_as_they_have_worked(monkeypatch):
     monkeypatch.setattr(parking, "time", Mock(monotonic=Mock(side_effect=[1.08, 1.16, 1.24, 9.0])))
     assert [lot._charge(began_s) for began_s in (1.0, 1.08, 1.16)] == pytest.approx([-0.02, 0.06, 0.14])
     assert lot._charge(1.4) < 0, "a stall is no work"
+
+
+async def test_a_connection_with_a_large_first_call_is_charged_for_reading_it(port):
+    await port.hold(0)
+    client = port.connect(request(size=30_000))
+    await until(lambda: port.scheduler.queue.calls)
+    assert port.scheduler.queue.cost > 30_000
+    port.go_on()
+    assert await client.status() == 200
