@@ -26,7 +26,7 @@ SLACK_BYTES = 1 * KIB
 """A window may queue the geometric mean of this and its size on top of that delay."""
 ANSWER_WAIT_SHARE = 0.73
 """A remote owner's answer waits on its link behind the next operation's replication, however small the window is.
-The slack covers this share of an operation, and the target delay the rest."""
+The slack covers this share of a large operation, and the target delay the rest."""
 ROUNDS_PER_OPERATION = 3
 BURST_MS = 5
 PACING_GAIN = 1.03
@@ -162,7 +162,7 @@ class CongestionWindow:
         if 2 * cost >= self._usual_cost:
             self._last_ms = latency_ms
         slack = sqrt(SLACK_BYTES * self.size) + self._hops * max(0, max(cost, self._usual_cost) - self._base_cost)
-        if self.to_owner_ms:
+        if self.to_owner_ms and self._usual_cost >= LARGE_BYTES:
             slack += ANSWER_WAIT_SHARE * self._usual_cost
         self._full_ms = target_ms + self._latency_ms * slack / self.size
         yields = self.lacks_cores and self._usual_cost >= HUGE_BYTES and self.size > self._least_limit
@@ -244,7 +244,7 @@ class CongestionWindow:
         """A probe that has shortened a queue may not have emptied it. So it cannot show that the base has risen."""
         costs, latencies = zip(*self._probed, strict=True)
         cost, probed_ms = fmean(costs, costs), fmean(latencies, costs)
-        if self.to_owner_ms:  # without the answers' wait, which the slack has
+        if self.to_owner_ms and self._usual_cost >= LARGE_BYTES:  # without the answers' wait, which the slack has
             probed_ms = max(min(latencies), probed_ms * (1 - cost / self._size_before))
         may_rise = self._unprobed_ms - probed_ms < max(DELAY_MS, PROBE_NOISE_SHARE * probed_ms) or not self._is_probed
         rise_ms_max = (BASE_RISE_MAX - 1) * self.base_ms + DELAY_MS if may_rise else 0
