@@ -26,12 +26,12 @@ class Histogram:
         self.sum += value
 
     def observe(self, *values: float) -> None:
-        if total := sum(values):
-            self.sum += total
+        if any(values):
+            self.sum += sum(values)
             for value in values:
                 self._counts[bisect_left(self._bounds, value)] += 1
         else:  # a flood's refusals
-            self._counts[0] += len(values)
+            self._counts[bisect_left(self._bounds, 0)] += len(values)
 
     def add_exemplar(self, exemplar: Exemplar) -> None:
         """Each bucket keeps its last one."""
