@@ -190,7 +190,7 @@ class Listener:
         self._stop_waiting(connection)
         self.unopened.discard(connection)
         self._handshakes.pop(connection.socket, None)
-        connection.descriptor = -1
+        connection.descriptor, connection.data = -1, b""
         connection.socket.close()
 
     def _end_oldest_handshake(self) -> None:

@@ -1,6 +1,6 @@
 """Serves requests on unopened connections (parking.py), and then opens those that are not to stay parked.
 
-Only for requests that came in one read, and whose answers are small.
+Only for whole requests whose answers are small.
 A connection goes from watched to *held* when its request is admitted, is ``running`` from its turn until its answer,
 and is then watched again or opened.
 Invariants: requests run one at a time. A hang-up cancels one, unless the client has pipelined another.

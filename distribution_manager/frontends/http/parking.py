@@ -4,7 +4,7 @@ Model: a *pass* reads requests, has them sorted, and writes the answers. Each st
 CPU time than a callback per request. Passes get TIME_SHARE_MAX of the time. Beyond that, answers wait, and so their
 clients. Requests are still read, since they may be another caller's.
 Invariants: what is read is either answered here, or left in ``data`` when the connection is released. Answers keep
-their order. A parked connection holds one read or one answer, and ends at its deadline.
+their order. A parked connection holds one read, one request or one answer, and ends at its deadline.
 """
 
 from __future__ import annotations
@@ -22,6 +22,10 @@ from shadowq.net.hang_ups import peer_has_closed
 
 CAN_PARK = hasattr(select, "epoll")
 READ_BYTES_MAX = 16 * 1024
+"""Of a request's first read. The *rest* is read only on demand."""
+REST_BYTES_PER_PASS_MAX = 1024 * 1024
+REST_WAIT_S = 1.0
+"""A slower request is passed on incomplete."""
 READS_MAX = ANSWERS_MAX = 192
 """In a pass."""
 PAUSE_S = 0.03
@@ -40,6 +44,7 @@ class Parked:
     remote: str
     caller: str | None = None
     data: bytes = b""
+    missing_bytes: int = 0
     answer: bytes = b""
     is_last: bool = False
     is_held: bool = False
@@ -50,9 +55,12 @@ class Parked:
 
 
 class Parking:
-    """``on_requests`` gets connections with ``data``. It must ``answer``, ``hold`` or ``release`` each."""
+    """``on_requests`` gets connections with ``data``. It must ``answer``, ``hold``, ``expect`` or ``release`` each.
 
-    def __init__(self, first_head_s: float, idle_s: float) -> None:
+    ``expected_bytes_max``: of all requests that take several reads, until their ``data`` is taken.
+    """
+
+    def __init__(self, first_head_s: float, idle_s: float, expected_bytes_max: int) -> None:
         self.on_requests: Callable[[list[Parked]], None] | None = None
         self._first_head_s, self._idle_s = first_head_s, idle_s
         self._loop = asyncio.get_running_loop()
@@ -62,7 +70,11 @@ class Parking:
         self._poll: select.epoll | None = None
         self._next_step: asyncio.Handle | None = None
         self._next_sweep: asyncio.Handle | None = None
-        self._due_s = 0.0
+        self._due_s = self._recounted_s = 0.0
+        self._expected: set[Parked] = set()
+        self._expected_bytes, self._expected_bytes_max = 0, expected_bytes_max
+        """It only rises, until ``_recount``."""
+        self._rest_bytes_left = REST_BYTES_PER_PASS_MAX
 
     def read(self, connections: Iterable[Parked]) -> None:
         """Those without data are watched until some comes."""
@@ -73,7 +85,7 @@ class Parking:
                 continue
             if connection.answer:  # its client has not waited for it
                 self._write([connection])
-            if connection.descriptor < 0:
+            if connection.descriptor < 0 or (connection.missing_bytes and not self._read_rest(connection)):
                 continue
             try:
                 connection.data = connection.data or os.read(connection.descriptor, READ_BYTES_MAX)
@@ -90,6 +102,42 @@ class Parking:
                 self.end(connection)
         if with_data and self.on_requests is not None:
             self.on_requests(with_data)
+
+    def expect(self, connection: Parked, missing_bytes: int) -> bool:
+        """It is passed on again with the rest of its request. False: there is no room, or it has been too slow."""
+        size_bytes, now_s = len(connection.data) + missing_bytes, self._loop.time()
+        if self._expected_bytes + size_bytes > self._expected_bytes_max and now_s - self._recounted_s >= PAUSE_S:
+            self._recount()
+        if connection.missing_bytes or self._expected_bytes + size_bytes > self._expected_bytes_max:
+            return False
+        self._expected.add(connection)
+        self._expected_bytes += size_bytes
+        connection.missing_bytes, connection.deadline_s = missing_bytes, now_s + REST_WAIT_S
+        if connection.descriptor not in self._watched:
+            self._watch(connection)
+        return True
+
+    def _recount(self) -> None:
+        self._expected = {one for one in self._expected if one.data and one.descriptor >= 0}
+        self._expected_bytes = sum([len(one.data) + one.missing_bytes for one in self._expected])
+        self._recounted_s = self._loop.time()
+
+    def _read_rest(self, connection: Parked) -> bool:
+        """Returns whether the request is whole."""
+        if self._rest_bytes_left <= 0:
+            return False
+        try:
+            more = os.read(connection.descriptor, connection.missing_bytes)
+        except BlockingIOError:
+            return False
+        except OSError:
+            more = b""
+        if not more:
+            self.end(connection)
+        connection.data += more
+        connection.missing_bytes -= len(more)
+        self._rest_bytes_left -= len(connection.data)
+        return not connection.missing_bytes
 
     def _hear_held(self, connection: Parked) -> None:
         """A pipelined request stays in the socket."""
@@ -151,6 +199,7 @@ class Parking:
             self.end(connection)
         self._unsorted.clear()
         self._unanswered.clear()
+        self._recount()
         for timer in filter(None, (self._next_step, self._next_sweep)):
             timer.cancel()
         if self._poll is not None:
@@ -206,12 +255,13 @@ class Parking:
             self._loop.add_reader(poll.fileno(), self._wake)
             return
         self._next_step = self._loop.call_soon(self._write_some, poll, len(ready) >= READS_MAX)
+        self._rest_bytes_left = REST_BYTES_PER_PASS_MAX
         self.read(ready)
         self._charge(began_s)
 
     def _write_some(self, poll: select.epoll, has_more_to_read: bool) -> None:
         began_s, unanswered = time.monotonic(), self._unanswered
-        finishes = 0 < len(unanswered) <= ANSWERS_MAX and not has_more_to_read
+        finishes = 0 < len(unanswered) <= ANSWERS_MAX and not has_more_to_read and self._rest_bytes_left > 0
         oldest = list(islice(unanswered, ANSWERS_MAX))
         for connection in oldest:
             del unanswered[connection]
@@ -231,6 +281,10 @@ class Parking:
     def _sweep(self) -> None:
         now_s, self._next_sweep = self._loop.time(), self._loop.call_later(SWEEP_S, self._sweep)
         for connection in [one for one in self._watched.values() if one.deadline_s <= now_s]:
-            self.end(connection)
+            if connection.missing_bytes and self.on_requests is not None:
+                self.on_requests([connection])
+            else:
+                self.end(connection)
+        self._recount()
         if not self._watched:
             self.close()

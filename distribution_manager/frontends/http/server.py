@@ -52,7 +52,8 @@ class HttpServer:
         self.connections: set[HttpConnection] = set()
         self.unopened: Collection[Parked] = ()
         """The listener's connections that are not opened yet. They count against the limit."""
-        self.parking = Parking(self.bounds.first_head_seconds, self.bounds.idle_seconds)
+        bounds = self.bounds
+        self.parking = Parking(bounds.first_head_seconds, bounds.idle_seconds, bounds.unchecked_bytes_max // 2)
         self.refused = 0
         """Connections closed at once because there were too many."""
         self.unchecked = ByteBudget(self.bounds.unchecked_bytes_max)

@@ -90,6 +90,13 @@ class Skimmer:
             others.append(connection)
         return others
 
+    def missing_bytes(self, data: bytes) -> int:
+        """Of a JSON call whose head has come. Otherwise 0."""
+        found = None if self._matches_nothing else self._match(data, 0, SHAPE_HEAD_BYTES_MAX)
+        if found is None or "x-amz-target" not in self._shape.names:
+            return 0
+        return max(0, found.end() + int(found["length"]) - len(data))
+
 
 skimmer_of = lru_cache(2 * SHAPES_MAX)(Skimmer)
 

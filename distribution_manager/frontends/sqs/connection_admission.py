@@ -25,11 +25,14 @@ from distribution_manager.frontends.http.server import HttpServer
 from distribution_manager.frontends.sqs.call_kinds import CallKind, Skimmed, skimmer_of
 from distribution_manager.frontends.sqs.early_refusals import EarlyRefusals
 from distribution_manager.frontends.sqs.waiting_connections import WaitingConnections
+from shadowq.protocol.limits import KIB
 from shadowq.protocol.saturation import Bottleneck
 
 OPENED_AT_ONCE_MAX = 16
 """In an iteration of the event loop, without a turn in the fair queue."""
 SHAPES_TRIED_MAX = 4
+SORTED_BYTES_MAX = 256 * KIB
+"""Beside a larger call, it costs little to open its connection."""
 FEW_REFUSALS = 64
 """A longer round makes up for a pass with so few. After a larger one, it would delay quiet calls too much."""
 EVICTED_PER_REFUSAL = 3
@@ -74,7 +77,7 @@ class ConnectionAdmission:
             requests = zip(connections, map(attrgetter("data"), connections), strict=True)
             connections = skimmer_of(shape, self.needs_signatures).sort(requests, by_kind)
         for connection in connections:
-            if isinstance(connection, NewConnection):
+            if isinstance(connection, NewConnection) and not self._awaits_rest(connection):
                 self._waiting.add_by_address(connection)
             elif isinstance(connection, PausedConnection):
                 connection.connection.unpark()
@@ -90,6 +93,13 @@ class ConnectionAdmission:
             self._refuse(refused, self._shedding.cpu)
             if len(refused) <= FEW_REFUSALS:
                 self._scheduler.credit_refusals(ROUND_COST)
+
+    def _awaits_rest(self, connection: NewConnection) -> bool:
+        for shape in self._shapes:
+            if missing_bytes := skimmer_of(shape, self.needs_signatures).missing_bytes(connection.data):
+                is_small = len(connection.data) + missing_bytes <= SORTED_BYTES_MAX
+                return is_small and self.server.parking.expect(connection, missing_bytes)
+        return False
 
     def _let_in_some(self, flow: FlowId, counted: set[FlowId], calls: list[Skimmed[Any]]) -> list[Skimmed[Any]]:
         """Returns the calls to refuse. ``counted``: the flows whose backlog decides."""

@@ -90,7 +90,7 @@ class WaitingConnections:
     def _enqueue(self, kind: CallKind, calls: Group, stay: bool) -> None:
         mean_bytes = sum([len(call[0].data) for call in calls]) // len(calls)
         cost = undecoded_cost(kind.operation, mean_bytes) + (0 if stay else CONNECTION_COST)
-        count = GROUP_COST_MAX // cost if stay else 1
+        count = max(1, GROUP_COST_MAX // cost) if stay else 1
         for first in range(0, len(calls), count):
             group = calls[first : first + count]
             ticket = Ticket(partial(self._on_groups_turn, group, time.perf_counter()), 0, calls=len(group))

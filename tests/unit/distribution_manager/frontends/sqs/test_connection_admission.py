@@ -362,16 +362,58 @@ async def test_a_bug_ends_only_its_own_connection(port, served, monkeypatch):
 
 
 async def test_passes_pause_for_as_long_as_they_have_worked(monkeypatch):
-    lot = parking.Parking(1, 1)
+    lot = parking.Parking(1, 1, 0)
     monkeypatch.setattr(parking, "time", Mock(monotonic=Mock(side_effect=[1.08, 1.16, 1.24, 9.0])))
     assert [lot._charge(began_s) for began_s in (1.0, 1.08, 1.16)] == pytest.approx([-0.02, 0.06, 0.14])
     assert lot._charge(1.4) < 0, "a stall is no work"
 
 
-async def test_a_connection_with_a_large_first_call_is_charged_for_reading_it(port):
+# --- calls that take several reads ---
+
+
+async def upload(client, data):
+    await asyncio.get_running_loop().sock_sendall(client.socket, data)
+
+
+@pytest.mark.parametrize("size", [100, 30_000, 250_000])
+async def test_a_call_in_pieces_is_refused_or_served_unopened(port, served, size):
+    async def call_in_pieces(name):
+        head, blank, body = request(call=name, size=size).partition(b"\r\n\r\n")
+        for piece, missing_bytes in ((head + blank, len(body)), (body[:-7], 7)):
+            await upload(served, piece)
+            await until(lambda: connection.missing_bytes == missing_bytes)  # noqa: B023
+        await upload(served, body[-7:] + request(call=f"after-{name}"))
+        return [await served.status(), await served.status()]
+
+    (connection,) = port.server.unopened
+    assert await call_in_pieces("served") == [200, 200]
+    port.refuse()
+    assert await call_in_pieces("refused") == [403, 403]
+    assert (len(port.server.unopened), await stored(port.sqs)) == (1, 3)
+
+
+async def test_a_slow_body_is_left_to_an_open_connection(port, served, monkeypatch):
+    monkeypatch.setattr(parking, "REST_WAIT_S", 0)
+    await upload(served, request()[:-7])
+    await until(lambda: not port.server.unopened)
+    await upload(served, request()[-7:])
+    assert await served.status() == 200
+
+
+async def test_half_a_call_ends_with_its_connection(port, served):
+    await upload(served, request()[:-7])
+    served.socket.close()
+    await until(lambda: not port.server.unopened)
+    assert (port.server.count_connections(), await stored(port.sqs)) == (1, 1)
+
+
+async def test_calls_beyond_the_memory_for_them_wait_in_their_sockets(port):
     await port.hold(0)
-    client = port.connect(request(size=30_000))
-    await until(lambda: port.scheduler.queue.calls)
-    assert port.scheduler.queue.cost > 30_000
+    port.server.parking._expected_bytes_max = 100_000
+    clients = [port.connect(request(call=str(number), size=40_000)) for number in range(5)]
+    await until(lambda: port.scheduler.queue.calls == 5)
+    assert sum(len(one.data) > parking.READ_BYTES_MAX for one in port.server.unopened) == 2
+    assert port.scheduler.queue.cost > 5 * 40_000
     port.go_on()
-    assert await client.status() == 200
+    assert {await client.status() for client in clients} == {200}
+    await until(lambda: not port.server.parking._expected_bytes)
