@@ -14,7 +14,7 @@ from typing import get_args
 import msgspec
 
 from distribution_manager.core.cluster.failure_detector import NodeLink
-from distribution_manager.core.cluster.link_credit import DISK_POLL_MS
+from distribution_manager.core.cluster.link_credit import BUSY_CPU, DISK_POLL_MS
 from distribution_manager.core.cluster.manager_messages import (
     NO_ORIGIN,
     Forward,
@@ -250,6 +250,13 @@ class ManagerCore:
         """Returns what is to be done now: messages, transactions, events for the log."""
         work, self.env.work = self.env.work, Work()
         return work
+
+    def interleaves(self, peer: str) -> bool:
+        """Whether to fragment large frames. That takes CPU time, and helps only quiet clients on a scarce link."""
+        env = self.env
+        link = env.links.nodes.get(peer) or env.links.managers.get(peer)
+        is_useful = link is not None and link.region != env.region and self.shedding.quiet_clients.exist
+        return is_useful and env.cpu < BUSY_CPU and env.version >= versions.FRAGMENTS
 
     def next_alarm_ms(self) -> int | None:
         """When ``alarm`` wants to be called, on the monotonic clock."""

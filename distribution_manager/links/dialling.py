@@ -19,6 +19,7 @@ from typing import Generic, TypeVar
 
 import aiohttp
 
+from distribution_manager.links.interleaving_writer import InterleavingWriter
 from distribution_manager.links.packet_size import packet_limit
 from distribution_manager.links.settings import (
     BACKOFF,
@@ -109,6 +110,7 @@ class Dialler(Generic[Out, In, Own, Welcome]):
     on_messages: Callable[[str, list[In]], None]
     on_down: Callable[[str], None]
     cluster_version: Callable[[], int] = lambda: OLDEST
+    interleaves: Callable[[str], bool] = lambda _: False
     on_packet_limit: Callable[[str, int], None] | None = None
     """A peer's TLS handshake fails because packets over so many bytes are lost."""
 
@@ -220,7 +222,7 @@ class Dialler(Generic[Out, In, Own, Welcome]):
         loop = asyncio.get_running_loop()
         start_s = loop.time()
         socket = dialled.socket
-        link = FrameWriter(socket, self._encode, self.settings.waiting_bytes_max)
+        link = InterleavingWriter(socket, self._encode, self.settings.waiting_bytes_max, lambda: self.interleaves(peer))
         self._links[peer] = link
         self._last_warnings.pop(peer, None)
         self.wrong_releases.pop(peer, None)

@@ -55,7 +55,7 @@ class FrameWriter(Generic[M]):
             self.abort(f"messages cannot be encoded: {error!r}")
             return
         if len(frame) <= FRAME_BYTES_MAX:
-            self._write(frame)
+            self._send_frame(messages, frame)
         elif len(messages) == 1:
             self.abort(f"a message of {len(frame)} bytes does not fit a frame")
         else:
@@ -63,9 +63,12 @@ class FrameWriter(Generic[M]):
             self.send(messages[:middle])
             self.send(messages[middle:])
 
+    def _send_frame(self, messages: list[M], frame: bytes) -> None:
+        self._write(frame)
+
     def _write(self, frame: bytes) -> None:
         if self._transport.is_closing():
-            self.broken = "the connection was closed"
+            self.broken = self.broken or "the connection was closed"
             return
         waiting = self._transport.get_write_buffer_size()
         if not waiting:

@@ -3,7 +3,8 @@
 Model: aiohttp makes the handshake. Then a LinkSocket takes the transport over. No byte is lost by that: the dialling
 side greets only after the handshake, and the other side only answers. Frames are whole and binary. Masks protect
 caching proxies from web pages, and a link meets neither. So ours are zero, and cost nothing. Release 0.1's are random.
-Invariants: at most one incomplete frame is held, of at most FRAME_BYTES_MAX. A silent peer's link ends.
+Invariants: at most one incomplete frame is held, of at most FRAME_BYTES_MAX, and one that comes in fragments
+(protocol/fragments.py). A silent peer's link ends.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from struct import Struct
 from aiohttp import WSCloseCode, web
 
 from shadowq.protocol.errors import ProtocolError
+from shadowq.protocol.fragments import ACK, MARK, Reassembly
 from shadowq.protocol.limits import FRAME_BYTES_MAX, PULSE_INTERVAL_MS
 
 GREETING_TIMEOUT_S = 5.0
@@ -50,7 +52,9 @@ class LinkSocket(asyncio.Protocol):
         """Why no frame comes any more."""
         self.on_progress: Callable[[], object] = lambda: None
         """Called every PULSE_INTERVAL_MS while parts of a frame come. On a slow link that is no silence."""
-        self._progress_s = 0.0
+        self.on_fragment_ack: Callable[[], object] = lambda: None
+        self._progress_s = self._fragments_reported_s = 0.0
+        self._reassembly = Reassembly()
         self._loop = asyncio.get_running_loop()
         self._handshaker = transport.get_protocol()
         self._mask_bit, self._mask = (_MASKED, _ZERO_MASK) if dialled else (0, b"")
@@ -117,7 +121,7 @@ class LinkSocket(asyncio.Protocol):
             self._progress_s = self._heard_s
             if (start := _content_start(data)) and not self._reading.done():
                 try:
-                    self._on_frame(data[start:])
+                    self._deliver(data[start:])
                 except Exception as error:
                     self._fail(error)
                 return
@@ -140,13 +144,26 @@ class LinkSocket(asyncio.Protocol):
             while self._unread and not self._reading.done() and (found := take_frame(self._unread)):
                 kind, frame = found
                 if kind == _BINARY:
-                    self._on_frame(frame)
+                    self._deliver(frame)
                 elif kind == _PING and not self.transport.get_write_buffer_size():  # else waiting data answers it
                     self.send(frame, _PONG)
                 elif kind == _CLOSE:
                     self._end(f"{frame[2:].decode(errors='replace') or 'closed'} ({int.from_bytes(frame[:2])})")
         except Exception as error:
             self._fail(error)
+
+    def _deliver(self, frame: bytes) -> None:
+        if frame[:1] != MARK:
+            self._on_frame(frame)
+        elif frame == ACK:
+            self.on_fragment_ack()
+        else:
+            self.send(ACK)
+            if (whole := self._reassembly.add(frame)) is not None:
+                self._on_frame(whole)
+            elif self._heard_s - self._fragments_reported_s >= PULSE_INTERVAL_MS / 1000:
+                self._fragments_reported_s = self._heard_s
+                self.on_progress()
 
     def _fail(self, error: Exception) -> None:
         if self._reading.done():

@@ -66,7 +66,7 @@ class Chance:
         for link, frame in frames.values():
             if self.trace is not None:
                 self.traced(sender.name, link.other(sender).name, frame)
-            link.send(sender, link.encode(frame) if self.plan.codec else frame)
+            (link.send_encoded if self.plan.codec else link.send)(sender, frame)
 
     def transmitted_us(self, pipe: Pipe, payload: Any) -> int:
         """When its last byte has left. The profile ``overload`` limits the bandwidth."""

@@ -1,0 +1,119 @@
+"""Lets small messages overtake the large ones of other shards on a link: see docs/design/link-interleaving.md.
+
+Model: a large frame waits here, and leaves in fragments (fragment_window.py). Later messages wait behind it, in order.
+Only small ones of another *stream* pass. There is no I/O here, and no clock.
+Invariants: nothing is dropped. A stream keeps its order. A message without a stream overtakes none, and is overtaken
+only if it is listed as harmless. Overtakers get half of the link at most.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import Enum
+from itertools import groupby, islice
+from math import inf
+from typing import Generic, TypeVar
+
+from distribution_manager.core.cluster.manager_messages import Forward, ManagerPing, ManagerPulse
+from distribution_manager.links.fragment_window import FragmentWindow
+from shadowq.protocol.fragments import LAST, MORE
+from shadowq.protocol.limits import KIB, MIB
+from shadowq.protocol.node_messages import Append, Ask, Confirm, Delegate, Inspect, Ping, Pulse, RememberAges
+
+M = TypeVar("M")
+
+LARGE_FRAME_BYTES = 64 * KIB
+OVERTAKING_BYTES_MAX = 32 * KIB
+"""In a row. Each fragment renews as much of this as it carries."""
+SEARCHED_MAX = 256
+WAITING_BYTES_MAX = 32 * MIB
+"""With more, all are handed to the transport, which has its own bounds."""
+
+
+class _Order(Enum):
+    BARRIER, HARMLESS, READ_INDEX, PULSES = range(4)
+
+
+def _stream_of(message: object) -> str | _Order:
+    """Pings wait like the work: they measure its delay, and return its credit. A late pulse would mean a fault."""
+    if isinstance(message, Append | Delegate | Ask | Forward):
+        return message.shard
+    if isinstance(message, ManagerPulse) or (isinstance(message, Pulse) and message.bound_ms):
+        return _Order.PULSES
+    if isinstance(message, Ping | ManagerPing | Inspect | RememberAges):
+        return _Order.HARMLESS
+    return _Order.READ_INDEX if isinstance(message, Confirm) else _Order.BARRIER
+
+
+@dataclass(eq=False, slots=True)
+class _Waiting:
+    stream: str | _Order
+    frame: bytes
+    sent_bytes: int = 0
+
+
+class Interleaver(Generic[M]):
+    """``is_wanted``: whether frames should be fragmented now. ``write`` sends a frame."""
+
+    def __init__(
+        self, encode: Callable[[list[M]], bytes], write: Callable[[bytes], None], is_wanted: Callable[[], bool]
+    ) -> None:
+        self.window = FragmentWindow()
+        self._encode, self._write, self._is_wanted = encode, write, is_wanted
+        self._waiting: deque[_Waiting] = deque()
+        self._waiting_bytes = 0
+        self._overtaking_bytes = OVERTAKING_BYTES_MAX
+
+    def takes(self, messages: list[M], frame: bytes) -> bool:
+        """If so, call ``advance``. Otherwise, write their ``frame``."""
+        if not self._waiting and (len(frame) < LARGE_FRAME_BYTES or not self._is_wanted()):
+            return False
+        for stream, group in groupby(messages, _stream_of):
+            some = list(group)
+            self._waiting.append(_Waiting(stream, frame if len(some) == len(messages) else self._encode(some)))
+            self._waiting_bytes += len(self._waiting[-1].frame)
+        return True
+
+    def advance(self, now_s: float) -> float:
+        """Writes what is due. Returns when to call it again, unless an acknowledgement comes before."""
+        if self._waiting_bytes > WAITING_BYTES_MAX or not self._is_wanted():
+            self._flush(now_s)
+        self._overtake()
+        while self._waiting and self.window.due_s <= now_s:
+            self._send_fragment(self.window.fragment_bytes, now_s)
+        return self.window.due_s if self._waiting else inf
+
+    def _overtake(self) -> None:
+        blocked: set[str | _Order] = {_Order.HARMLESS}
+        for one in list(islice(self._waiting, SEARCHED_MAX)):
+            if one.stream is _Order.BARRIER:
+                break
+            if one.stream in blocked or one.sent_bytes or len(one.frame) > self._overtaking_bytes:
+                blocked.add(one.stream)
+            else:
+                self._overtaking_bytes -= len(one.frame)
+                self._write(self._remove(one))
+
+    def _send_fragment(self, bytes_max: int, now_s: float) -> None:
+        first = self._waiting[0]
+        part = memoryview(first.frame)[first.sent_bytes : first.sent_bytes + bytes_max]
+        first.sent_bytes += len(part)
+        if is_last := first.sent_bytes == len(first.frame):
+            self._remove(first)
+        self._overtaking_bytes = min(OVERTAKING_BYTES_MAX, self._overtaking_bytes + len(part))
+        self.window.sent(len(part), now_s)
+        self._write((LAST if is_last else MORE) + part)
+
+    def _flush(self, now_s: float) -> None:
+        while self._waiting:
+            if self._waiting[0].sent_bytes:
+                self._send_fragment(len(self._waiting[0].frame), now_s)
+            else:
+                self._write(self._remove(self._waiting[0]))
+
+    def _remove(self, one: _Waiting) -> bytes:
+        self._waiting.remove(one)
+        self._waiting_bytes -= len(one.frame)
+        return one.frame
