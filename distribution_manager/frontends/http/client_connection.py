@@ -120,7 +120,7 @@ class HttpConnection(asyncio.Protocol):
     """``transport``: None before the connection is made and after it is lost."""
 
     def __init__(self, server: Server, early_data: bytes = b"", unopened: Connection | None = None) -> None:
-        """``early_data``: read while it was ``unopened``. If that has had its turn, it is one small request."""
+        """``early_data``: read while it was ``unopened``. If that has had its turn, it is one request."""
         self.transport: asyncio.Transport | None = None
         self.caller, self.waited_s = (None, None) if unopened is None else (unopened.caller, unopened.waited_s)
         self._unopened = unopened

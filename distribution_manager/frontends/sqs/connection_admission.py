@@ -24,15 +24,13 @@ from distribution_manager.frontends.http.parking import CAN_PARK, Parked
 from distribution_manager.frontends.http.server import HttpServer
 from distribution_manager.frontends.sqs.call_kinds import CallKind, Skimmed, skimmer_of
 from distribution_manager.frontends.sqs.early_refusals import EarlyRefusals
+from distribution_manager.frontends.sqs.responses import LARGE_REQUEST_BYTES, refusal_delay_s
 from distribution_manager.frontends.sqs.waiting_connections import WaitingConnections
-from shadowq.protocol.limits import KIB
 from shadowq.protocol.saturation import Bottleneck
 
 OPENED_AT_ONCE_MAX = 16
 """In an iteration of the event loop, without a turn in the fair queue."""
 SHAPES_TRIED_MAX = 4
-SORTED_BYTES_MAX = 256 * KIB
-"""Beside a larger call, it costs little to open its connection."""
 FEW_REFUSALS = 64
 """A longer round makes up for a pass with so few. After a larger one, it would delay quiet calls too much."""
 EVICTED_PER_REFUSAL = 3
@@ -97,8 +95,8 @@ class ConnectionAdmission:
     def _awaits_rest(self, connection: NewConnection) -> bool:
         for shape in self._shapes:
             if missing_bytes := skimmer_of(shape, self.needs_signatures).missing_bytes(connection.data):
-                is_small = len(connection.data) + missing_bytes <= SORTED_BYTES_MAX
-                return is_small and self.server.parking.expect(connection, missing_bytes)
+                fits = len(connection.data) + missing_bytes <= self.server.application.body_bytes_max
+                return fits and self.server.parking.expect(connection, missing_bytes)
         return False
 
     def _let_in_some(self, flow: FlowId, counted: set[FlowId], calls: list[Skimmed[Any]]) -> list[Skimmed[Any]]:
@@ -121,4 +119,16 @@ class ConnectionAdmission:
     def _refuse(self, calls: list[Skimmed[Any]], bottleneck: Bottleneck) -> None:
         stay = self.server.keeps_open(HTTPStatus.SERVICE_UNAVAILABLE)
         answers = self.refusals.encoded(calls, bottleneck, self.server.lines("1.1", stays=stay))
-        self.server.parking.answer([call[0] for call in calls], answers, stay=stay)
+        parking, connections = self.server.parking, [call[0] for call in calls]
+        if max(map(len, map(attrgetter("data"), connections))) < LARGE_REQUEST_BYTES:
+            parking.answer(connections, answers, stay=stay)
+            return
+        for one, answer in zip(connections, answers, strict=True):
+            # one that is held has waited already
+            delay_s, one.data = 0 if one.is_held else refusal_delay_s(len(one.data)), b""
+            if one.descriptor >= 0:
+                parking.hold(one)
+                self.server.loop.call_later(delay_s, self._answer_late, one, answer, stay)
+
+    def _answer_late(self, connection: Parked, answer: bytes, stay: bool) -> None:
+        self.server.parking.answer([connection], [answer], stay=stay and not self.server.ending)

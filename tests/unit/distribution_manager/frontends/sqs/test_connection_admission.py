@@ -375,7 +375,7 @@ async def upload(client, data):
     await asyncio.get_running_loop().sock_sendall(client.socket, data)
 
 
-@pytest.mark.parametrize("size", [100, 30_000, 250_000])
+@pytest.mark.parametrize("size", [100, 30_000, 1_000_000])
 async def test_a_call_in_pieces_is_refused_or_served_unopened(port, served, size):
     async def call_in_pieces(name):
         head, blank, body = request(call=name, size=size).partition(b"\r\n\r\n")
@@ -390,6 +390,16 @@ async def test_a_call_in_pieces_is_refused_or_served_unopened(port, served, size
     port.refuse()
     assert await call_in_pieces("refused") == [403, 403]
     assert (len(port.server.unopened), await stored(port.sqs)) == (1, 3)
+
+
+async def test_a_large_call_frees_its_body_while_its_refusal_is_delayed(port, served):
+    (connection,) = port.server.unopened
+    port.refuse()
+    await upload(served, request(size=1_000_000))
+    await until(lambda: connection.is_held)
+    assert not connection.data
+    await port.server.shutdown(30)
+    assert [await served.status(), await served.status()] == [403, None]
 
 
 async def test_a_slow_body_is_left_to_an_open_connection(port, served, monkeypatch):
