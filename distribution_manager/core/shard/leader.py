@@ -654,8 +654,10 @@ class Leader:
         """Asks to be woken at the next timeout."""
         now_ms = self._env.now.monotonic_ms
         alarm_ms = self._queue_alarm(now_ms)
-        if self._results.waiting or self._read_index.under_way or not self.serving:
+        if self._read_index.under_way or not self.serving:
             alarm_ms = min(alarm_ms, now_ms + RESULT_BOUND_MS)
+        elif self._results.waiting:
+            self._results.wake_if_late()
         if self.replication.awaits_follower:
             alarm_ms = min(alarm_ms, now_ms + TAKEOVER_RETRY_MS)
         if (self._results.bypassed and self.replication.acting) or self.membership.busy:

@@ -61,7 +61,7 @@ class Results:
         self._count_requests: list[tuple[int, Request]] = []
         """Requests for counts, each after its confirmed read index. A summary that has come so far answers it."""
         self.dead_letter_wait = DeadLetterWait(env, self._finish, fifo=fifo)
-        self._waits_for_commit = False
+        self._waits_for_commit = self._has_timer = False
         self._asking = False
         """An Ask was sent and not answered yet. If its answer is lost, ``chase`` repeats it."""
         self._results_asked_ms: dict[str, int] = {}
@@ -248,6 +248,17 @@ class Results:
         if asked_ms is None or not env.linked(node) or asked_ms < env.links.nodes[node].up_since_ms:
             return False
         return env.now.monotonic_ms - asked_ms < env.timeout_ms(node, RESULTS_REPEATED_MS)
+
+    def wake_if_late(self) -> None:
+        """Wakes the owner after RESULT_BOUND_MS, unless it would have nothing to ``chase``, as is usual."""
+        if not self._has_timer:
+            self._has_timer = True
+            self._env.later(RESULT_BOUND_MS, self._wake_if_needed)
+
+    def _wake_if_needed(self) -> None:
+        self._has_timer = False
+        if self.waiting or self._replication.acting != self.primary or self._acting_is_slow():
+            self._env.wake(self._replication.shard, self._env.now.monotonic_ms)
 
     def chase(self, *, opening: bool) -> None:
         """If results are late, another replica becomes the acting one. ``opening``: a first summary is awaited."""
