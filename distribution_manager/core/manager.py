@@ -255,8 +255,9 @@ class ManagerCore:
         """Whether to fragment large frames. That takes CPU time, and helps only quiet clients on a scarce link."""
         env = self.env
         link = env.links.nodes.get(peer) or env.links.managers.get(peer)
-        is_useful = link is not None and link.region != env.region and self.shedding.quiet_clients.exist
-        return is_useful and env.cpu < BUSY_CPU and env.version >= versions.FRAGMENTS
+        if link is None or link.region == env.region or env.cpu >= BUSY_CPU or env.version < versions.FRAGMENTS:
+            return False
+        return self.shedding.quiet_clients.meet_large_operations(env.now.monotonic_ms)
 
     def next_alarm_ms(self) -> int | None:
         """When ``alarm`` wants to be called, on the monotonic clock."""

@@ -158,8 +158,9 @@ class LinkSocket(asyncio.Protocol):
         elif frame == ACK:
             self.on_fragment_ack()
         else:
+            whole = self._reassembly.add(frame)
             self.send(ACK)
-            if (whole := self._reassembly.add(frame)) is not None:
+            if whole is not None:
                 self._on_frame(whole)
             elif self._heard_s - self._fragments_reported_s >= PULSE_INTERVAL_MS / 1000:
                 self._fragments_reported_s = self._heard_s

@@ -21,7 +21,7 @@ class Reassembly:
     def add(self, fragment: bytes) -> bytes | None:
         """Returns the frame that it completes. Raises ProtocolError."""
         if not fragment.startswith((MORE, LAST)):
-            raise ProtocolError(f"no fragment begins with {fragment[: len(MORE)].hex()}")
+            raise ProtocolError(f"not a frame or a fragment: it begins with {fragment[: len(MORE)].hex()}")
         if len(self._frame) + len(fragment) - len(MORE) > FRAME_BYTES_MAX:
             raise ProtocolError(f"a frame has at most {FRAME_BYTES_MAX} bytes")
         self._frame += memoryview(fragment)[len(MORE) :]

@@ -65,6 +65,37 @@ def test_remote_sends_fill_a_link_although_their_answers_wait_behind_replication
     assert goodput(sends, 4, 9) > 0.85 * link / 250_000
 
 
+@pytest.mark.parametrize(
+    ("region", "size", "link"),
+    [
+        ("a", 1_000_000, 6e6),
+        ("b", 250_000, 2.5e6),
+        pytest.param("b", 1_000_000, 12.5e6, marks=pytest.mark.slow),
+        pytest.param("b", 1_000_000, 2.5e6, marks=pytest.mark.slow),
+    ],
+)
+def test_a_quiet_queue_overtakes_messages_that_fill_a_link_for_several_round_trips(region, size, link):
+    world = LoadedWorld(Capacities(link=link), fsync_us=2 * MS)
+    calm = world.produce(region, [0], 100, 20, 1)
+    world.run_until(1)
+    quiet, sends = world.produce(region, [0], 100, 20, 18), world.produce(region, [1], size, 2 * link / size, 18)
+    world.run_until(19)
+    assert percentile(quiet, 0.99) < 3 * percentile(calm, 0.99)
+    assert goodput(sends, 5, 18) > 0.85 * link / size
+    assert {record.epoch for record in world.records().values()} == {1}
+
+
+@pytest.mark.parametrize("region", "ab")
+def test_quick_quiet_calls_do_not_hide_that_a_link_has_become_five_times_slower(region):
+    world = LoadedWorld(Capacities(link=6e6))
+    quiet, sends = world.produce(region, [0], 100, 20, 18), world.produce(region, [1], 500_000, 24, 9)
+    world.run_until(6)
+    world.capacities = Capacities(link=1.2e6)
+    world.run_until(20)
+    assert "failed" not in statuses(sends, quiet)
+    assert world.stored() == sum(call.status == "ok" for call in sends + quiet)
+
+
 def test_a_few_busy_callers_are_held_back_only_beside_a_quiet_client():
     world = LoadedWorld(Capacities(link=6e6))
     waiting = world.managers["ma"].core.shedding.waiting_calls

@@ -186,7 +186,8 @@ class CongestionWindow:
                 self.ramped_ms = now_ms
             if not is_steep or (cost >= LARGE_BYTES and 0 < self._needed_size < self.size):
                 gain *= GROW_GAIN if cost < LARGE_BYTES else SHRINK_GAIN
-            self.size = min(size_max, self.size + gain * cost)
+            used = max(self.size, cost) if cost >= LARGE_BYTES else self.size  # one operation always passes
+            self.size = min(size_max, used + gain * cost)
 
     def _size_max(self, now_ms: int) -> float:
         size_max = self._held_size if now_ms < self._held_until_ms else SIZE_BYTES_MAX

@@ -7,6 +7,8 @@ Invariant: in doubt, there is a quiet client.
 
 from __future__ import annotations
 
+from math import inf
+
 from shadowq.protocol.commands import ShardKey
 
 QUIET_SHARE = 1 / 4
@@ -19,6 +21,8 @@ class QuietClients:
 
     def __init__(self) -> None:
         self.exist = False
+        self.large_ms = -inf
+        """When any client last had a large operation."""
         self._costs: dict[str, int] = {}
         """Since the last review."""
         self._active_ms: dict[str, int] = {}
@@ -29,6 +33,9 @@ class QuietClients:
             costs[client] += cost
         elif len(costs) < CLIENTS_MAX:
             self.exist, costs[client] = bool(costs), cost
+
+    def meet_large_operations(self, now_ms: int) -> bool:
+        return self.exist and now_ms - self.large_ms < REMEMBERED_MS
 
     def review(self, now_ms: int) -> None:
         seen = {client: now_ms if cost else self._active_ms[client] for client, cost in self._costs.items()}

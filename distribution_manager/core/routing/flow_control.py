@@ -61,6 +61,8 @@ class Path:
         self.reserve_used = 0
         self.used_ms = self.passed_ms = env.now.monotonic_ms
         """When the last acknowledgement came, and when its operation was sent."""
+        self.large_used_ms = self.large_passed_ms = self.used_ms
+        """The same for operations beyond the reserve. On a link, small ones overtake them."""
         self.still_ms = self.used_ms
         """When it last stood still, idle or in an outage."""
         self.slow_ms = -inf
@@ -72,7 +74,13 @@ class Path:
 
     @property
     def latency_ms(self) -> int:
-        return max(0, self.used_ms - max(self.passed_ms, self.still_ms))
+        return max(self.large_latency_ms, self.used_ms - max(self.passed_ms, self.still_ms))
+
+    @property
+    def large_latency_ms(self) -> int:
+        """0 unless a large operation has lately been acknowledged."""
+        took_ms = self.large_used_ms - max(self.large_passed_ms, self.still_ms)
+        return took_ms if self.used_ms - self.large_used_ms < 2 * took_ms else 0
 
     def note_pace(self, now_ms: int) -> None:
         if now_ms - self.used_ms >= STANDSTILL_MS:
@@ -251,6 +259,8 @@ class FlowControl:
         if acknowledged:
             path.used_ms = now_ms = self._env.now.monotonic_ms
             path.passed_ms, path.window.round_ms = request.sent_ms, self._shedding.round_ms
+            if request.cost > RESERVE_BYTES:
+                path.large_used_ms, path.large_passed_ms = now_ms, request.sent_ms
             is_prompt = now_ms - request.arrived.monotonic_ms <= HARMLESS_MS
             is_harmless = is_prompt and path.is_own and not self._shedding.isolates()
             path.window.acknowledged(request.cost, request.sent_ms, now_ms, bool(path.queue.flows), is_harmless)
@@ -350,7 +360,7 @@ class FlowControl:
                 continue
             silent_ms = now_ms - max(request.sent_ms, path.used_ms)
             bound_ms = STUCK_MS + STUCK_LATENCIES * min(path.window.base_ms, STUCK_MS)
-            if max(silent_ms, path.passed_ms - request.sent_ms) >= bound_ms:
+            if max(silent_ms, path.passed_ms - path.large_latency_ms - request.sent_ms) >= bound_ms:
                 if request.of_window:
                     path.queue.forget_rate()
                 self._uncount(path, request)

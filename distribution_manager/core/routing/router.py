@@ -24,6 +24,7 @@ from distribution_manager.core.limits import (
     REROUTE_INTERVAL_MS,
     UNREACHED_MS,
 )
+from distribution_manager.core.overload.congestion_window import LARGE_BYTES
 from distribution_manager.core.overload.load_shedding import LoadShedding
 from distribution_manager.core.overload.operation_costs import OPERATION_BYTES, held_bytes, size_of
 from distribution_manager.core.overload.waiting_limits import COUNTED_BYTES_MIN, WaitingBytes
@@ -218,6 +219,8 @@ class Router:
         if request.size_bytes > self._env.links.largest_bytes:
             self._env.links.largest_bytes = request.size_bytes
         if request.size_bytes >= COUNTED_BYTES_MIN:
+            if request.size_bytes >= LARGE_BYTES:
+                self._quiet_clients.large_ms = request.arrived_ms
             size_bytes = held_bytes(request.command)
             if not room.admit((request.key, request.shard), size_bytes):
                 return False

@@ -8,6 +8,7 @@ from typing import Any
 
 import aiohttp
 import pytest
+from msgspec.structs import replace
 
 from distribution_manager.core.cluster.manager_messages import (
     Forward,
@@ -21,6 +22,7 @@ from distribution_manager.links.manager_links import ManagerLinks, ManagerListen
 from distribution_manager.links.settings import LinkSettings
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.net.name_resolution import Resolver
+from shadowq.protocol.commands import Content, Send
 from tests.unit.distribution_manager.links.links_harness import Journal, Listener
 from tests.waiting import until
 
@@ -64,6 +66,17 @@ async def links(resolver: Resolver, journal: Journal) -> AsyncIterator[ManagerLi
     links = ManagerLinks(A, resolver, LinkSettings(secret=ClusterSecret("s3cret")), **journal.callbacks())
     yield links
     await links.close()
+
+
+async def test_a_small_request_overtakes_a_large_one_of_another_shard(links, peer, journal):
+    links.interleaves = lambda _: True
+    links.set_targets({"b": peer.address})
+    await until(lambda: journal.count("up"))
+    large, other = replace(forward(1), command=Send([Content("é" * 500_000)])), replace(forward(3), shard="other")
+    for message in (large, forward(2), other):
+        links.send("b", [message])
+    await until(lambda: (1, [forward(2)]) in peer.requests)
+    assert [one for _, messages in peer.requests for one in messages] == [other, large, forward(2)]
 
 
 async def test_greetings_requests_and_replies(links: ManagerLinks, peer: Peer, journal: Journal) -> None:

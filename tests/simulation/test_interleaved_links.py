@@ -1,0 +1,32 @@
+"""Faults of every kind, while links let messages overtake. Few frames of other runs are large enough for that."""
+
+from random import Random
+
+import pytest
+
+from distribution_manager.core.manager import ManagerCore
+from distribution_manager.links import interleaving
+from distribution_manager.links.fragment_window import FragmentWindow
+from tests.simulation.plan import make_plan
+from tests.simulation.world import World
+
+
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 7))])
+def test_overtaking_breaks_no_promise(monkeypatch, seed):
+    random, remove, overtook = Random(seed), interleaving.Interleaver._remove, []
+
+    def watched(self, one):
+        overtook.append(one is not self._waiting[0])
+        return remove(self, one)
+
+    monkeypatch.setattr(interleaving.Interleaver, "_remove", watched)
+    monkeypatch.setattr(interleaving, "LARGE_FRAME_BYTES", 200)
+    monkeypatch.setattr(interleaving, "OVERTAKING_BYTES_MAX", 250)
+    monkeypatch.setattr(FragmentWindow, "fragment_bytes", 150)
+    monkeypatch.setattr(FragmentWindow, "due_s", property(lambda self: self._sent_s + 0.002))
+    monkeypatch.setattr(ManagerCore, "interleaves", lambda *_: random.random() < 0.9)
+    plan = make_plan(seed)
+    plan.codec = True
+    report = World(plan).run()
+    assert (report.verdict, report.violations) == ("valid", [])
+    assert any(overtook)
