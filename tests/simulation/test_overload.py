@@ -262,6 +262,16 @@ def test_a_wait_for_a_path_that_acknowledges_nothing_makes_a_call_overdue():
     assert world.managers["ma"].core.router.has_overdue(world.shards[1], 400)
 
 
+def test_a_call_that_still_waits_for_a_silent_path_is_overdue():
+    world = LoadedWorld(LINK)
+    world.managers["ma"].leader(world.shards[0]).take = lambda request: None
+    for queue in (0, 1):
+        world.call("a", "", queue, Send([Content("x" * 100_000)]))
+    world.run_until(0.4)
+    assert world.managers["ma"].core.shedding.waiting_calls.count == 1
+    assert world.managers["ma"].core.router.has_overdue(world.shards[1], 300)
+
+
 def test_a_stuck_shard_does_not_hold_up_the_others_of_its_path():
     world = LoadedWorld(LINK)
     world.managers["ma"].leader(world.shards[1]).take = lambda request: None

@@ -116,6 +116,13 @@ class PacedRequest(Request, kw_only=True):
     of_window: int = 0
     of_reserve: int = 0
 
+    @property
+    def excused_ms(self) -> int:
+        """Its waits for paths that were moving. An outage is no queue."""
+        if self.waiter is None or self.path is None:
+            return self.queued_ms
+        return self.queued_ms + max(0, self.path.used_ms - self.waiter.since_ms)
+
 
 class FlowControl:
     """``dispatch`` gets a request when it may go. ``postpone`` gets one that is to be offered again later."""
@@ -294,9 +301,9 @@ class FlowControl:
                 if path.window.next_send_ms > now_ms and path.window.flight:
                     self._resume_later(path)
                     break
-                waiter = path.queue.pop(now_ms)
-                request = self._dequeued(waiter.item)
-                request.queued_ms += max(0, path.used_ms - waiter.since_ms)  # an outage is no queue
+                request = path.queue.pop(now_ms).item
+                request.queued_ms = request.excused_ms
+                self._dequeued(request)
                 shard = request.shard
                 has_drained = type(request.command) is Receive and shard not in self.receive_sizes
                 if (

@@ -574,8 +574,7 @@ class Router:
         """Whether a request of our own clients is open so long after the end of its long poll or of its wait."""
         since_ms, mine = self._env.now.monotonic_ms - by_ms, self._mine.get(shard)
         return mine is not None and any(
-            one.waiter is None and one.wait_until_ms + one.queued_ms - one.earlier_ms <= since_ms
-            for one in mine.values()
+            one.wait_until_ms + one.excused_ms - one.earlier_ms <= since_ms for one in mine.values()
         )
 
     def busy_shards(self) -> list[ShardKey]:
