@@ -120,8 +120,10 @@ def test_an_owner_without_cpu_time_is_replaced_unless_it_uses_that_itself(runnin
 
 
 @pytest.mark.slow
-def test_a_queue_leaves_a_region_whose_links_are_too_thin_for_it():
-    run = Run(Gray("thin", REGION, amount=90_000), body_bytes=20_000, held_s=12)
+@pytest.mark.parametrize("bytes_per_s", [60_000, 80_000])
+def test_a_queue_leaves_a_region_whose_links_are_too_thin_for_it(bytes_per_s):
+    """From 90 KB/s on, the links are often idle, and a move depends on chance."""
+    run = Run(Gray("thin", REGION, amount=bytes_per_s), body_bytes=20_000, held_s=12)
     assert run.moves == ["mb"]
 
 
