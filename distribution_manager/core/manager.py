@@ -257,7 +257,7 @@ class ManagerCore:
         link = env.links.nodes.get(peer) or env.links.managers.get(peer)
         if link is None or link.region == env.region or env.cpu >= BUSY_CPU or env.version < versions.FRAGMENTS:
             return False
-        return self.shedding.quiet_clients.meet_large_operations(env.now.monotonic_ms)
+        return self.shedding.quiet_clients.exist_beside_large_operations(env.now.monotonic_ms)
 
     def next_alarm_ms(self) -> int | None:
         """When ``alarm`` wants to be called, on the monotonic clock."""

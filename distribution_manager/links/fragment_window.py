@@ -1,7 +1,7 @@
 """When a link may send its next fragment, so that the network stays busy and its buffers nearly empty.
 
 Model: the window grows while acknowledgements come within a target delay, and shrinks otherwise, as in FAST TCP.
-It is paced over the base round trip.
+It is paced over the base round trip, and grows only while it is in use.
 Invariants: it holds what the link has lately delivered in a round trip, so a delay that it does not cause cannot shrink
 it to nothing. A fragment leaves every PAUSE_S_MAX whatever happens: late acknowledgements must not make us silent.
 """
@@ -15,15 +15,17 @@ from shadowq.protocol.limits import KIB, MIB, PULSE_INTERVAL_MS
 
 SIZE_BYTES_MIN, SIZE_BYTES_INITIAL, SIZE_BYTES_MAX = 32 * KIB, 128 * KIB, 32 * MIB
 FRAGMENTS_PER_WINDOW = 10
-DELAY_S, DELAY_SHARE = 0.02, 0.25
+FILTERED_TRIPS = 6
+"""The least of so many counts, as in LEDBAT: a queue delays them all, and a busy process only some."""
+DELAY_S, DELAY_SHARE = 0.015, 0.25
 """The target: so much more than the base round trip, or this share of it."""
 GAIN, RAMP_GAIN = 0.5, 0.8
 """Per round trip: of the error, and of the size while there is hardly any delay."""
 BURST_S = 0.003
 PAUSE_S_MAX = PULSE_INTERVAL_MS / 1000
 PERIOD_S = 2.0
-FOREIGN_KEPT = 0.85
-"""If a period misses the target on average, the excess is *foreign*: others' traffic, a busy peer or a longer route.
+FOREIGN_KEPT = 0.92
+"""If a period misses the target with the least window, the excess is *foreign*: others' traffic, or a longer route.
 After any other period, this share of it is kept."""
 
 
@@ -35,6 +37,7 @@ class FragmentWindow:
         self._sent_s = self._paced_s = self._period_ends_s = -inf
         self._least_s, self._foreign_s = inf, 0.0
         """The base round trip is their sum."""
+        self._trips_s = deque[float](maxlen=FILTERED_TRIPS)
         self._ramps_up = True
         self._bytes_per_s = 0.0
         """In the last period."""
@@ -68,16 +71,19 @@ class FragmentWindow:
         self._least_s = min(self._least_s, trip_s)
         base_s = self._least_s + self._foreign_s
         delay_s = max(DELAY_S, DELAY_SHARE * base_s)
-        late_s = trip_s - base_s - delay_s
-        self._period_bytes += size_bytes
-        self._late_byte_s += size_bytes * min(late_s, base_s + delay_s)  # a stall counts little
+        self._trips_s.append(trip_s)
+        late_s = min(self._trips_s) - base_s - delay_s
         self._ramps_up = trip_s < self._least_s + delay_s / 4
-        gain = RAMP_GAIN if self._ramps_up else GAIN * min(1, -late_s / trip_s)
-        least_bytes = self._bytes_per_s * (base_s + delay_s / 2)
-        self._size = min(SIZE_BYTES_MAX, max(SIZE_BYTES_MIN, least_bytes, self._size + gain * size_bytes))
+        gain = RAMP_GAIN if self._ramps_up else GAIN * min(1, -late_s / min(self._trips_s))
+        least_bytes = max(SIZE_BYTES_MIN, self._bytes_per_s * (base_s + delay_s / 2))
+        most_bytes = min(SIZE_BYTES_MAX, max(self._size, 2 * (self._flight_bytes + size_bytes)))
+        self._size = max(least_bytes, min(most_bytes, self._size + gain * size_bytes))
+        self._period_bytes += size_bytes
+        if self._size == least_bytes:
+            self._late_byte_s += size_bytes * min(late_s, base_s + delay_s)  # a stall counts little
 
     def _begin_period(self, now_s: float) -> None:
         late_s = self._late_byte_s / max(1, self._period_bytes)
-        self._foreign_s = self._foreign_s + late_s + DELAY_S if late_s > DELAY_S / 2 else FOREIGN_KEPT * self._foreign_s
+        self._foreign_s = self._foreign_s + late_s + DELAY_S if late_s > DELAY_S / 8 else FOREIGN_KEPT * self._foreign_s
         self._bytes_per_s = self._period_bytes / PERIOD_S
         self._period_ends_s, self._period_bytes, self._late_byte_s = now_s + PERIOD_S, 0, 0.0

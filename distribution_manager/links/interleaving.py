@@ -2,8 +2,8 @@
 
 Model: a large frame waits here, and leaves in fragments (fragment_window.py). Later messages wait behind it, in order.
 Only small ones of another *stream* pass. There is no I/O here, and no clock.
-Invariants: nothing is dropped. A stream keeps its order. A message without a stream overtakes none, and is overtaken
-only if it is listed as harmless. Overtakers get half of the link at most.
+Invariants: nothing is dropped. A stream keeps its order. An unlisted message overtakes none, and only pulses
+overtake it. Overtakers get half of the link at most.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from itertools import groupby, islice
 from math import inf
 from typing import Generic, TypeVar
 
-from distribution_manager.core.cluster.manager_messages import Forward, ManagerPing, ManagerPulse
+from distribution_manager.core.cluster.manager_messages import Forward, ManagerPing, ManagerPulse, WhoOwns, Withdraw
 from distribution_manager.links.fragment_window import FragmentWindow
 from shadowq.protocol.fragments import LAST, MORE
 from shadowq.protocol.limits import KIB, MIB
@@ -33,17 +33,17 @@ WAITING_BYTES_MAX = 32 * MIB
 
 
 class _Order(Enum):
-    BARRIER, HARMLESS, READ_INDEX, PULSES = range(4)
+    BARRIER, GIVES_WAY, READ_INDEX, AT_ONCE = range(4)
 
 
 def _stream_of(message: object) -> str | _Order:
     """Pings wait like the work: they measure its delay, and return its credit. A late pulse would mean a fault."""
-    if isinstance(message, Append | Delegate | Ask | Forward):
+    if isinstance(message, Append | Delegate | Ask | Forward | Withdraw):
         return message.shard
-    if isinstance(message, ManagerPulse) or (isinstance(message, Pulse) and message.bound_ms):
-        return _Order.PULSES
-    if isinstance(message, Ping | ManagerPing | Inspect | RememberAges):
-        return _Order.HARMLESS
+    if isinstance(message, Pulse | ManagerPulse):
+        return _Order.AT_ONCE
+    if isinstance(message, Ping | ManagerPing | Inspect | RememberAges | WhoOwns):
+        return _Order.GIVES_WAY
     return _Order.READ_INDEX if isinstance(message, Confirm) else _Order.BARRIER
 
 
@@ -72,8 +72,12 @@ class Interleaver(Generic[M]):
             return False
         for stream, group in groupby(messages, _stream_of):
             some = list(group)
-            self._waiting.append(_Waiting(stream, frame if len(some) == len(messages) else self._encode(some)))
-            self._waiting_bytes += len(self._waiting[-1].frame)
+            encoded = frame if len(some) == len(messages) else self._encode(some)
+            if stream is _Order.AT_ONCE:
+                self._write(encoded)
+            else:
+                self._waiting.append(_Waiting(stream, encoded))
+                self._waiting_bytes += len(encoded)
         return True
 
     def advance(self, now_s: float) -> float:
@@ -86,7 +90,7 @@ class Interleaver(Generic[M]):
         return self.window.due_s if self._waiting else inf
 
     def _overtake(self) -> None:
-        blocked: set[str | _Order] = {_Order.HARMLESS}
+        blocked: set[str | _Order] = {_Order.GIVES_WAY}
         for one in list(islice(self._waiting, SEARCHED_MAX)):
             if one.stream is _Order.BARRIER:
                 break

@@ -179,6 +179,8 @@ class Withdraw(Value, frozen=True, tag=7):
     """The client of this Forward has hung up. Its receive must not take messages any more. There is no answer."""
 
     request: int
+    shard: ShardKey = ""
+    """Keeps it behind its Forward on an interleaved link."""
 
 
 class Handoff(Value, frozen=True, tag=6):

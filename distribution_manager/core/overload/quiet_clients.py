@@ -34,7 +34,7 @@ class QuietClients:
         elif len(costs) < CLIENTS_MAX:
             self.exist, costs[client] = bool(costs), cost
 
-    def meet_large_operations(self, now_ms: int) -> bool:
+    def exist_beside_large_operations(self, now_ms: int) -> bool:
         return self.exist and now_ms - self.large_ms < REMEMBERED_MS
 
     def review(self, now_ms: int) -> None:

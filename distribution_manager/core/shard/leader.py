@@ -657,7 +657,7 @@ class Leader:
         if self._read_index.under_way or not self.serving:
             alarm_ms = min(alarm_ms, now_ms + RESULT_BOUND_MS)
         elif self._results.waiting:
-            self._results.wake_if_late()
+            self._results.check_later()
         if self.replication.awaits_follower:
             alarm_ms = min(alarm_ms, now_ms + TAKEOVER_RETRY_MS)
         if (self._results.bypassed and self.replication.acting) or self.membership.busy:

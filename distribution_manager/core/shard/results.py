@@ -249,7 +249,7 @@ class Results:
             return False
         return env.now.monotonic_ms - asked_ms < env.timeout_ms(node, RESULTS_REPEATED_MS)
 
-    def wake_if_late(self) -> None:
+    def check_later(self) -> None:
         """Wakes the owner after RESULT_BOUND_MS, unless it would have nothing to ``chase``, as is usual."""
         if not self._has_timer:
             self._has_timer = True

@@ -57,7 +57,7 @@ class Parked:
 class Parking:
     """``on_requests`` gets connections with ``data``. It must ``answer``, ``hold``, ``expect`` or ``release`` each.
 
-    ``expected_bytes_max``: of all requests that take several reads, until their ``data`` is taken.
+    ``expected_bytes_max``: of all requests over READ_BYTES_MAX, until their ``data`` is taken.
     """
 
     def __init__(self, first_head_s: float, idle_s: float, expected_bytes_max: int) -> None:
@@ -108,10 +108,13 @@ class Parking:
         size_bytes, now_s = len(connection.data) + missing_bytes, self._loop.time()
         if self._expected_bytes + size_bytes > self._expected_bytes_max and now_s - self._recounted_s >= PAUSE_S:
             self._recount()
-        if connection.missing_bytes or self._expected_bytes + size_bytes > self._expected_bytes_max:
+        if connection.missing_bytes:
             return False
-        self._expected.add(connection)
-        self._expected_bytes += size_bytes
+        if size_bytes > READ_BYTES_MAX:
+            if self._expected_bytes + size_bytes > self._expected_bytes_max:
+                return False
+            self._expected.add(connection)
+            self._expected_bytes += size_bytes
         connection.missing_bytes, connection.deadline_s = missing_bytes, now_s + REST_WAIT_S
         if connection.descriptor not in self._watched:
             self._watch(connection)
@@ -124,7 +127,7 @@ class Parking:
 
     def _read_rest(self, connection: Parked) -> bool:
         """Returns whether the request is whole."""
-        if self._rest_bytes_left <= 0:
+        if self._rest_bytes_left <= 0 and len(connection.data) + connection.missing_bytes > READ_BYTES_MAX:
             return False
         try:
             more = os.read(connection.descriptor, connection.missing_bytes)
@@ -136,7 +139,7 @@ class Parking:
             self.end(connection)
         connection.data += more
         connection.missing_bytes -= len(more)
-        self._rest_bytes_left -= len(connection.data)
+        self._rest_bytes_left -= len(connection.data)  # all of it was copied
         return not connection.missing_bytes
 
     def _hear_held(self, connection: Parked) -> None:

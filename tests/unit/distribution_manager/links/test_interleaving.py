@@ -78,18 +78,22 @@ def test_all_messages_arrive_once_and_only_independent_ones_change_places(seed):
     assert places != sorted(places) == list(range(len(sent)))
     for quick, slow in ((sent[one], sent[other]) for one, other in combinations(places, 2) if one > other):
         assert type(quick) in (Append, Pulse, Confirm)
-        assert type(slow) is not Fence
+        assert type(slow) is not Fence or type(quick) is Pulse
         assert type(quick) is not type(slow) or quick.shard != slow.shard
 
 
 @pytest.mark.parametrize("bytes_per_s", [1e6, 2e6])
-def test_a_lasting_backlog_fills_the_link_but_not_its_buffers(bytes_per_s):
+@pytest.mark.parametrize("light_sends", [0, 300])
+def test_a_lasting_backlog_fills_the_link_but_not_its_buffers(bytes_per_s, light_sends):
     link = Link(bytes_per_s)
+    for _ in range(light_sends):
+        link.send(append("a", 70_000))
+        link.run(0.2)
     link.send(append("a", 32_000_000))
     link.run(2)
     for _ in range(12):
         assert link.run(1) > 0.95
-        assert link.free_s - link.now_s < 0.04, "20 ms, and the transfer of two fragments"
+        assert link.free_s - link.now_s < 0.04, "the target, and the transfer of two fragments"
 
 
 @pytest.mark.parametrize(("least_s", "most_s", "share"), [(0.2, 0.2, 0.9), (0.04, 0.12, 0.5)])
@@ -100,6 +104,14 @@ def test_a_delay_that_others_cause_does_not_starve_it(least_s, most_s, share):
     link.trip_s = lambda: random.uniform(least_s, most_s)
     link.run(20)
     assert link.run(5) > share
+
+
+def test_light_traffic_does_not_inflate_the_window():
+    link = Link(50e6)
+    for _ in range(300):
+        link.send(append("a", 70_000))
+        link.run(0.05)
+    assert link.sender.window.fragment_bytes < 35_000
 
 
 def test_it_does_not_fall_silent_without_acknowledgements():

@@ -16,6 +16,7 @@ from distribution_manager.core.cluster.manager_messages import (
     ManagerMessage,
     Reply,
     Verdict,
+    Withdraw,
     encode_manager_frame,
 )
 from distribution_manager.links.manager_links import ManagerLinks, ManagerListener
@@ -73,10 +74,10 @@ async def test_a_small_request_overtakes_a_large_one_of_another_shard(links, pee
     links.set_targets({"b": peer.address})
     await until(lambda: journal.count("up"))
     large, other = replace(forward(1), command=Send([Content("é" * 500_000)])), replace(forward(3), shard="other")
-    for message in (large, forward(2), other):
+    for message in (large, Withdraw(1, "s"), forward(2), other):
         links.send("b", [message])
     await until(lambda: (1, [forward(2)]) in peer.requests)
-    assert [one for _, messages in peer.requests for one in messages] == [other, large, forward(2)]
+    assert [one for _, messages in peer.requests for one in messages] == [other, large, Withdraw(1, "s"), forward(2)]
 
 
 async def test_greetings_requests_and_replies(links: ManagerLinks, peer: Peer, journal: Journal) -> None:

@@ -402,6 +402,15 @@ async def test_a_large_call_frees_its_body_while_its_refusal_is_delayed(port, se
     assert [await served.status(), await served.status()] == [403, None]
 
 
+async def test_a_small_call_in_pieces_does_not_wait_for_the_budgets_of_large_ones(port, served, monkeypatch):
+    monkeypatch.setattr(parking, "REST_BYTES_PER_PASS_MAX", 0)
+    (connection,), port.server.parking._expected_bytes_max = port.server.unopened, 0
+    await upload(served, request()[:-7])
+    await until(lambda: connection.missing_bytes)
+    await upload(served, request()[-7:])
+    assert (await served.status(), len(port.server.unopened)) == (200, 1)
+
+
 async def test_a_slow_body_is_left_to_an_open_connection(port, served, monkeypatch):
     monkeypatch.setattr(parking, "REST_WAIT_S", 0)
     await upload(served, request()[:-7])
