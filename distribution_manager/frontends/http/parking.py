@@ -65,7 +65,8 @@ class Parking:
         self._first_head_s, self._idle_s = first_head_s, idle_s
         self._loop = asyncio.get_running_loop()
         self._watched: dict[int, Parked] = {}
-        self._unsorted: list[Parked] = []
+        self._read_first: list[Parked] = []
+        """In the next pass. A small call that is about to be whole must not wait for a turn of all other connections."""
         self._unanswered: dict[Parked, None] = {}
         self._poll: select.epoll | None = None
         self._next_step: asyncio.Handle | None = None
@@ -93,6 +94,7 @@ class Parking:
                 if connection.descriptor not in self._watched:
                     connection.deadline_s = self._loop.time() + self._first_head_s
                     self._watch(connection)
+                    self._read_first.append(connection)
                 continue
             except OSError:
                 pass
@@ -118,6 +120,8 @@ class Parking:
         connection.missing_bytes, connection.deadline_s = missing_bytes, now_s + REST_WAIT_S
         if connection.descriptor not in self._watched:
             self._watch(connection)
+        if size_bytes <= READ_BYTES_MAX:
+            self._read_first.append(connection)
         return True
 
     def _recount(self) -> None:
@@ -139,7 +143,7 @@ class Parking:
             self.end(connection)
         connection.data += more
         connection.missing_bytes -= len(more)
-        self._rest_bytes_left -= len(connection.data)  # all of it was copied
+        self._rest_bytes_left -= max(0, len(connection.data) - READ_BYTES_MAX)  # all of it was copied
         return not connection.missing_bytes
 
     def _hear_held(self, connection: Parked) -> None:
@@ -168,7 +172,7 @@ class Parking:
         """Its ``data`` is sorted in the next pass."""
         connection.deadline_s = self._loop.time() + self._idle_s
         self._watch(connection)
-        self._unsorted.append(connection)
+        self._read_first.append(connection)
         self._wake()
 
     def answer(self, connections: list[Parked], answers: list[bytes], *, stay: bool) -> None:
@@ -191,7 +195,7 @@ class Parking:
 
     def drain(self) -> None:
         """For a shutdown: sorts the requests that have come, and ends the connections that have none to wait for."""
-        self._unsorted.clear()
+        self._read_first.clear()
         self.read([one for one in self._watched.values() if not one.is_held])
         for connection in [one for one in self._watched.values() if not one.is_held]:
             self.end(connection)
@@ -200,7 +204,7 @@ class Parking:
         """Ends all that are watched."""
         for connection in list(self._watched.values()):
             self.end(connection)
-        self._unsorted.clear()
+        self._read_first.clear()
         self._unanswered.clear()
         self._recount()
         for timer in filter(None, (self._next_step, self._next_sweep)):
@@ -250,9 +254,9 @@ class Parking:
     def _read_ready(self, poll: select.epoll) -> None:
         began_s = time.monotonic()
         ready = [self._watched[descriptor] for descriptor, _ in poll.poll(0, READS_MAX)]
-        if self._unsorted:
-            ready = list(dict.fromkeys([one for one in self._unsorted if one.descriptor >= 0] + ready))
-            self._unsorted.clear()
+        if self._read_first:
+            ready = list(dict.fromkeys([one for one in self._read_first if one.descriptor in self._watched] + ready))
+            self._read_first.clear()
         if not ready and not self._unanswered:
             self._next_step = None
             self._loop.add_reader(poll.fileno(), self._wake)
