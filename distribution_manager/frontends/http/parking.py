@@ -28,6 +28,8 @@ REST_WAIT_S = 1.0
 """A slower request is passed on incomplete."""
 READS_MAX = ANSWERS_MAX = 192
 """In a pass."""
+LARGE_READS_MAX = 48
+"""After a pass with large requests. More would leave few rounds for the calls that are served."""
 PAUSE_S = 0.03
 """After a pass that has written the last answer. Requests gather meanwhile."""
 TIME_SHARE_MAX = 0.5
@@ -253,7 +255,8 @@ class Parking:
 
     def _read_ready(self, poll: select.epoll) -> None:
         began_s = time.monotonic()
-        ready = [self._watched[descriptor] for descriptor, _ in poll.poll(0, READS_MAX)]
+        reads_max = LARGE_READS_MAX if self._rest_bytes_left < REST_BYTES_PER_PASS_MAX else READS_MAX
+        ready = [self._watched[descriptor] for descriptor, _ in poll.poll(0, reads_max)]
         if self._read_first:
             ready = list(dict.fromkeys([one for one in self._read_first if one.descriptor in self._watched] + ready))
             self._read_first.clear()
@@ -261,7 +264,7 @@ class Parking:
             self._next_step = None
             self._loop.add_reader(poll.fileno(), self._wake)
             return
-        self._next_step = self._loop.call_soon(self._write_some, poll, len(ready) >= READS_MAX)
+        self._next_step = self._loop.call_soon(self._write_some, poll, len(ready) >= reads_max)
         self._rest_bytes_left = REST_BYTES_PER_PASS_MAX
         self.read(ready)
         self._charge(began_s)
