@@ -1,4 +1,4 @@
-"""Which resource limits a path. The answer is for people and for promotion: flow control does not depend on it."""
+"""Which resource limits a path. The answer is for people and for promotion. For flow control it is a hint."""
 
 from __future__ import annotations
 

@@ -41,7 +41,9 @@ LARGE_BYTES = 64 * KIB
 """Such operations grow a window no faster than they shrink it. One too many is a long queue."""
 HUGE_BYTES = 256 * KIB
 HOP_BYTES_MIN = 1_280 * KIB
-"""A cut for quiet operations or a quota leaves so much in flight on each hop, but two to three operations."""
+"""A cut for quiet operations or a quota leaves so much in flight on each hop, but two to three operations.
+A link would idle with fewer. A scarce disk needs only DISK_OPERATIONS_MIN."""
+DISK_OPERATIONS_MIN = 1.2
 QUIET_DELAY_MS = 40
 """A quiet operation is late if it exceeds its least latency by this, and by that latency."""
 LATE_AGAIN_MS = 1_000
@@ -73,7 +75,7 @@ class CongestionWindow:
         "_is_probed", "_last_ms", "_late_since", "_latency_ms", "_least_ms", "_needed_size", "_next_probe_ms",
         "_probe_end_ms", "_probe_limit", "_probe_ms", "_probed", "_quiet_late_ms", "_quiet_ms", "_quota", "_ramp_gain",
         "_ramps_up", "_refilled_ms", "_size_before", "_unix_ms", "_unprobed_ms", "_usual_cost", "base_ms", "flight",
-        "lacks_cores", "limit", "next_send_ms", "ramped_ms", "round_ms", "size", "to_owner_ms",
+        "has_scarce_disk", "lacks_cores", "limit", "next_send_ms", "ramped_ms", "round_ms", "size", "to_owner_ms",
     )  # fmt: skip
 
     def __init__(self, unix_ms: Callable[[], int], size: float = 0) -> None:
@@ -84,6 +86,7 @@ class CongestionWindow:
         """The round trip. The target delay leaves it out, so that near and far managers aim at the same one."""
         self.round_ms = 0.0
         """Of this manager's event loop, if that is saturated. No window can shorten it."""
+        self.has_scarce_disk = False
         self.lacks_cores = False
         """Whether quiet clients share a manager that waits for a core. Each huge operation makes that worse."""
         self.ramped_ms = -inf
@@ -190,7 +193,7 @@ class CongestionWindow:
             self.size = min(size_max, used + gain * cost)
 
     def _size_max(self, now_ms: int) -> float:
-        size_max = self._held_size if now_ms < self._held_until_ms else SIZE_BYTES_MAX
+        size_max = max(self._held_size, self._least_limit) if now_ms < self._held_until_ms else SIZE_BYTES_MAX
         return min(size_max, max(self.size, self._quota.size_max, self._least_limit))
 
     def quiet_acknowledged(self, sent_ms: int, now_ms: int) -> None:
@@ -200,12 +203,8 @@ class CongestionWindow:
         if latency_ms - least_ms <= max(QUIET_DELAY_MS, least_ms) or self._usual_cost < HUGE_BYTES:
             return
         if 0 <= sent_ms - self._quiet_late_ms < LATE_AGAIN_MS and now_ms >= self._held_until_ms + LATE_AGAIN_MS:
-            self._held_size = max(self._least_limit, QUIET_CUT * self.size)
-            self.size, self._cut_ms, self._held_until_ms = (
-                min(self.size, self._held_size),
-                now_ms,
-                now_ms + QUIET_CUT_MS,
-            )
+            self._held_size, self._cut_ms, self._held_until_ms = QUIET_CUT * self.size, now_ms, now_ms + QUIET_CUT_MS
+            self.size = min(self.size, self._size_max(now_ms))
         if sent_ms >= self._quiet_late_ms:
             self._quiet_late_ms = now_ms
 
@@ -215,6 +214,8 @@ class CongestionWindow:
 
     @property
     def _least_limit(self) -> float:
+        if self.has_scarce_disk and self._usual_cost >= HUGE_BYTES:
+            return self._hops * DISK_OPERATIONS_MIN * self._usual_cost
         return self._hops * min(max(HOP_BYTES_MIN, 2 * self._usual_cost), 3 * self._usual_cost)
 
     def _probe_if_queued(self, cost: int, now_ms: int, is_limiting: bool, is_harmless: bool) -> None:
