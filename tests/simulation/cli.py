@@ -125,7 +125,8 @@ def main() -> int:
     totals = Totals()
     if arguments.jobs > 1:
         with get_context("spawn").Pool(arguments.jobs) as pool:
-            _show(totals, pool.imap_unordered(_run, work), arguments)
+            results = pool.imap_unordered(_run, work)  # it takes thousands of seeds in advance
+            _show(totals, itertools.takewhile(lambda _: time.monotonic() < end, results), arguments)
     else:
         _show(totals, map(_run, work), arguments)
     print(totals.line())
