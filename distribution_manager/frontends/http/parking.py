@@ -68,7 +68,7 @@ class Parking:
         self._loop = asyncio.get_running_loop()
         self._watched: dict[int, Parked] = {}
         self._read_first: list[Parked] = []
-        """In the next pass. A small call that is about to be whole must not wait for a turn of all other connections."""
+        """In the next pass. A small call that is about to be whole must not wait for a turn of all others."""
         self._unanswered: dict[Parked, None] = {}
         self._poll: select.epoll | None = None
         self._next_step: asyncio.Handle | None = None
