@@ -19,7 +19,7 @@ FILTERED_TRIPS = 6
 """The least of so many counts, as in LEDBAT: a queue delays them all, and a busy process only some."""
 DELAY_S, DELAY_SHARE = 0.015, 0.25
 """The target: so much more than the base round trip, or this share of it."""
-GAIN, RAMP_GAIN = 0.5, 0.8
+GAIN, RAMP_GAIN = 0.5, 1.0
 """Per round trip: of the error, and of the size while there is hardly any delay."""
 BURST_S = 0.003
 PAUSE_S_MAX = PULSE_INTERVAL_MS / 1000
