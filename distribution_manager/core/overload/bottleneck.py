@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from distribution_manager.core.cluster.failure_detector import ManagerLink
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.overload.congestion_window import DELAY_MS
@@ -20,6 +21,13 @@ IDLE_SHARE = 0.3
 def _disk_busy(load: Load) -> float:
     """Writes also take long if the node mostly waits for a processor."""
     return load.disk_busy if load.loop_busy - load.cpu < max(IDLE_SHARE, load.disk_busy / 2) else 0.0
+
+
+def answer_wait_ms(to_owner: ManagerLink, nodes: Collection[str]) -> float:
+    """How long a remote owner's answers wait in a queue that their operations have met on the way to a quorum."""
+    views = {} if to_owner.view is None else to_owner.view.nodes
+    delays = sorted(views[node].queued_ms for node in nodes if node in views)
+    return min(to_owner.round_trip.queued_ms, max(delays[: quorum(len(nodes))], default=0))
 
 
 def bottleneck_of(env: Environment, owner: str, nodes: Collection[str]) -> Bottleneck:

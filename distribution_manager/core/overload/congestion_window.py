@@ -27,6 +27,7 @@ SLACK_BYTES = 1 * KIB
 ANSWER_WAIT_SHARE = 0.73
 """A remote owner's answer waits on its link behind the next operation's replication, however small the window is.
 The slack covers this share of a large operation, and the target delay the rest."""
+ANSWER_WAIT_MS_MAX = 20
 ROUNDS_PER_OPERATION = 3
 BURST_MS = 5
 PACING_GAIN = 1.03
@@ -42,8 +43,8 @@ LARGE_BYTES = 64 * KIB
 HUGE_BYTES = 256 * KIB
 HOP_BYTES_MIN = 1_280 * KIB
 """A cut for quiet operations or a quota leaves so much in flight on each hop, but two to three operations.
-A link would idle with fewer. A scarce disk needs only DISK_OPERATIONS_MIN."""
-DISK_OPERATIONS_MIN = 1.2
+A link would idle with fewer. A scarce disk needs only DISK_OPERATIONS_MIN, if they keep it this busy."""
+DISK_OPERATIONS_MIN, DISK_BUSY_SHARE = 1.2, 0.8
 QUIET_DELAY_MS = 40
 """A quiet operation is late if it exceeds its least latency by this, and by that latency."""
 LATE_AGAIN_MS = 1_000
@@ -74,8 +75,9 @@ class CongestionWindow:
         "_base_cost", "_byte_ms", "_bytes", "_credible_ms", "_cut_ms", "_full_ms", "_held_size", "_held_until_ms",
         "_is_probed", "_last_ms", "_late_since", "_latency_ms", "_least_ms", "_needed_size", "_next_probe_ms",
         "_probe_end_ms", "_probe_limit", "_probe_ms", "_probed", "_quiet_late_ms", "_quiet_ms", "_quota", "_ramp_gain",
-        "_ramps_up", "_refilled_ms", "_size_before", "_unix_ms", "_unprobed_ms", "_usual_cost", "base_ms", "flight",
-        "has_scarce_disk", "lacks_cores", "limit", "next_send_ms", "ramped_ms", "round_ms", "size", "to_owner_ms",
+        "_ramps_up", "_refilled_ms", "_size_before", "_unix_ms", "_unprobed_ms", "_usual_cost", "answer_wait_ms",
+        "base_ms", "flight", "has_scarce_disk", "lacks_cores", "limit", "next_send_ms", "ramped_ms", "round_ms", "size",
+        "to_owner_ms",
     )  # fmt: skip
 
     def __init__(self, unix_ms: Callable[[], int], size: float = 0) -> None:
@@ -84,6 +86,8 @@ class CongestionWindow:
         self.base_ms = inf
         self.to_owner_ms = 0
         """The round trip. The target delay leaves it out, so that near and far managers aim at the same one."""
+        self.answer_wait_ms = 0.0
+        """Its operations meet this queue twice. It counts once, or the owner's own clients would crowd them out."""
         self.round_ms = 0.0
         """Of this manager's event loop, if that is saturated. No window can shorten it."""
         self.has_scarce_disk = False
@@ -160,9 +164,11 @@ class CongestionWindow:
         if self._usual_cost >= HUGE_BYTES:  # their own transfers and rounds are no reason for a longer queue
             usual_ms, rounds_ms = min(usual_ms, self._quiet_ms), 0
         target_ms = self.base_ms + max(DELAY_MS, DELAY_SHARE * (usual_ms - self.to_owner_ms)) + rounds_ms
+        if self._usual_cost < LARGE_BYTES:
+            target_ms += min(self.answer_wait_ms, ANSWER_WAIT_MS_MAX)
         self._latency_ms += min(1, cost / self.size) * (min(latency_ms, 2 * target_ms) - self._latency_ms)
         self._usual_cost += min(1, 2 * cost / self.size) * (cost - self._usual_cost)
-        if 2 * cost >= self._usual_cost:
+        if is_usual := 2 * cost >= self._usual_cost:  # smaller ones are quicker, however full the path is
             self._last_ms = latency_ms
         slack = sqrt(SLACK_BYTES * self.size) + self._hops * max(0, max(cost, self._usual_cost) - self._base_cost)
         if self.to_owner_ms and self._usual_cost >= LARGE_BYTES:
@@ -173,7 +179,7 @@ class CongestionWindow:
         if self._late_since is None:
             if gain <= -FAR_TOO_LARGE:
                 self._late_since = now_ms, self.size
-        elif now_ms - latency_ms >= self._late_since[0]:  # only what was sent since can tell a queue from a stall
+        elif is_usual and now_ms - latency_ms >= self._late_since[0]:  # only those can tell a queue from a stall
             size, self._late_since = self._late_since[1], None
             if gain <= -FAR_TOO_LARGE:
                 self.size, self._cut_ms = max(SIZE_BYTES_MIN, min(self.size, (1 + gain) * size)), now_ms
@@ -185,7 +191,7 @@ class CongestionWindow:
             if self._ramps_up and latency_ms < target_ms and self.size < size_max:
                 self._ramp_gain = min(RAMP_GAIN, self._ramp_gain * (1 + RAMP_SPEEDUP * cost / self.size))
                 gain = max(gain, self._ramp_gain)
-            if is_steep := gain >= RAMP_GAIN / 2 and self.size < size_max:
+            if is_steep := is_usual and gain >= RAMP_GAIN / 2 and self.size < size_max:
                 self.ramped_ms = now_ms
             if not is_steep or (cost >= LARGE_BYTES and 0 < self._needed_size < self.size):
                 gain *= GROW_GAIN if cost < LARGE_BYTES else SHRINK_GAIN
@@ -214,9 +220,11 @@ class CongestionWindow:
 
     @property
     def _least_limit(self) -> float:
-        if self.has_scarce_disk and self._usual_cost >= HUGE_BYTES:
-            return self._hops * DISK_OPERATIONS_MIN * self._usual_cost
-        return self._hops * min(max(HOP_BYTES_MIN, 2 * self._usual_cost), 3 * self._usual_cost)
+        least = self._hops * min(max(HOP_BYTES_MIN, 2 * self._usual_cost), 3 * self._usual_cost)
+        if not self.has_scarce_disk or self._usual_cost < HUGE_BYTES:
+            return least
+        writes_per_trip = self._latency_ms / max(1, self._latency_ms - self._quiet_ms)
+        return min(least, max(self._hops * DISK_OPERATIONS_MIN, DISK_BUSY_SHARE * writes_per_trip) * self._usual_cost)
 
     def _probe_if_queued(self, cost: int, now_ms: int, is_limiting: bool, is_harmless: bool) -> None:
         self._next_probe_ms = now_ms + PROBE_INTERVAL_MS - (self._unix_ms() + DELAY_MS) % PROBE_INTERVAL_MS + DELAY_MS
@@ -247,7 +255,8 @@ class CongestionWindow:
         costs, latencies = zip(*self._probed, strict=True)
         cost, probed_ms = fmean(costs, costs), fmean(latencies, costs)
         if self.to_owner_ms and self._usual_cost >= LARGE_BYTES:  # without the answers' wait, which the slack has
-            probed_ms = max(min(latencies), probed_ms * (1 - cost / self._size_before))
+            least_ms = min(latency_ms for one, latency_ms in self._probed if 2 * one >= cost)
+            probed_ms = max(least_ms, probed_ms * (1 - cost / self._size_before))
         may_rise = self._unprobed_ms - probed_ms < max(DELAY_MS, PROBE_NOISE_SHARE * probed_ms) or not self._is_probed
         rise_ms_max = (BASE_RISE_MAX - 1) * self.base_ms + DELAY_MS if may_rise else 0
         rise_ms_max, self._credible_ms = min(rise_ms_max, max(0, self._credible_ms - self.base_ms)), probed_ms

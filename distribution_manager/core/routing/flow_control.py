@@ -9,14 +9,15 @@ of its path only until its operations count as stuck.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from itertools import takewhile
 from math import inf
 
+from distribution_manager.core.cluster.failure_detector import NodeLink
 from distribution_manager.core.cluster.manager_messages import Origin, Verdict
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import ADMISSION_WAIT_MS, ADMISSION_WAIT_MS_MAX
-from distribution_manager.core.overload.bottleneck import bottleneck_of
+from distribution_manager.core.overload.bottleneck import answer_wait_ms, bottleneck_of
 from distribution_manager.core.overload.congestion_window import BURST_MS, CongestionWindow
 from distribution_manager.core.overload.fair_queue import RECEIVES, SENDS, STANDSTILL_MS, FairQueue, FlowId, Waiter
 from distribution_manager.core.overload.load_shedding import LoadShedding
@@ -43,6 +44,9 @@ STUCK_BYTES_MAX = 64 * KIB
 """A shard with more of those gets nothing until one has ended."""
 SPARE_MS = OPERATION_HOLD_MS - ADMISSION_WAIT_MS_MAX
 SILENT_MS = HEARTBEAT_INTERVAL_MS + 50
+"""Plus the path's latency: a saturated node is silent while it works."""
+FLAPPING_MS = 10_000
+"""A node that falls silent again so soon is slow, not gone. Each time, the path's queue would pass for distance."""
 NAME_KEPT_MS, RESOURCE_KEPT_MS = 5_000, 1_000
 PATH_KEPT_MS = 600_000
 OVERLOADED = Refused(Refusal.WAITING_FULL)
@@ -71,6 +75,9 @@ class Path:
         self.has_alarm = False
         self.bottleneck = shedding.cpu
         self._named_ms = 0
+        self._heard: set[str] = set()
+        self._silent_ms: dict[str, int] = {}
+        """When each node last fell silent."""
 
     @property
     def latency_ms(self) -> int:
@@ -87,6 +94,15 @@ class Path:
             self.still_ms = now_ms
         elif self.latency_ms >= STUCK_MS + min(self.window.base_ms, STUCK_MS):
             self.slow_ms = now_ms
+
+    def note_silences(self, links: Mapping[str, NodeLink], now_ms: int) -> None:
+        since_ms = now_ms - SILENT_MS - self.latency_ms
+        heard = {node for node in self.nodes if node in links and links[node].heard_ms > since_ms}
+        for node in self._heard - heard if heard else ():
+            if now_ms - self._silent_ms.get(node, -inf) >= FLAPPING_MS:
+                self.window.forget_base()
+            self._silent_ms[node] = now_ms
+        self._heard = heard
 
     def would_expire(self, request: Request, now_ms: int) -> bool:
         """Whether it has waited so long for a slow path that a refusal is better than an unknown outcome."""
@@ -147,7 +163,6 @@ class FlowControl:
         self._paths: dict[_PathId, Path] = {}
         self._known: dict[ShardKey, Path] = {}
         self._stuck: set[ShardKey] = set()
-        self._heard: set[str] = set()
 
     # --- the way in ------------------------------------------------------------------------------------------------
 
@@ -336,16 +351,14 @@ class FlowControl:
         """``requests``: all that are open."""
         env, now_ms = self._env, self._env.now.monotonic_ms
         self._write_off_stuck(requests, now_ms)
-        heard = {node for node, link in env.links.nodes.items() if now_ms - link.heard_ms < SILENT_MS}
-        silent, self._heard = self._heard - heard, heard
         lacks_cores = self._shedding.quiet_clients.exist and env.cpu - env.cpu_running >= CORE_WAIT_SHARE
         for key, path in list(self._paths.items()):
             path.window.lacks_cores = lacks_cores
             path.note_pace(now_ms)
-            if silent & path.nodes and heard & path.nodes:
-                path.window.forget_base()
+            path.note_silences(env.links.nodes, now_ms)
             if (link := env.links.managers.get(path.owner)) is not None:
                 path.window.to_owner_ms = link.round_trip.least_ms
+                path.window.answer_wait_ms = answer_wait_ms(link, path.nodes)
             if path.queue.flows:
                 path.name(bottleneck_of(env, path.owner, path.nodes), now_ms)
                 self._shed(path, now_ms)
