@@ -12,6 +12,11 @@ SATURATED_SHARE = 0.9
 BACKLOG_BYTES_MIN = 1 * MIB
 """With group commit, a light load keeps a disk busy, too. A saturated one also has so much waiting."""
 REMEMBERED_TICKS = 2
+BUSY_CPU_SHARE, CORE_WAIT_SHARE = 0.6, 0.25
+
+
+def has_spare_cpu(load: Load) -> bool:
+    return load.cpu < BUSY_CPU_SHARE and load.loop_busy - load.cpu < CORE_WAIT_SHARE
 
 
 class LiveTraffic:
@@ -34,6 +39,10 @@ class LiveTraffic:
     def batch_written(self) -> None:
         self._writing.clear()
 
+    @property
+    def writing_bytes(self) -> int:
+        return sum(self._writing.values())
+
     def unwritten_bytes(self, link: LinkId) -> int:
         return self.gathered.get(link, 0) + self._writing.get(link, 0)
 
@@ -41,7 +50,7 @@ class LiveTraffic:
         self._congested_until = self._ticks + REMEMBERED_TICKS
 
     def is_saturated(self, load: Load) -> bool:
-        backlog_bytes = sum(self.gathered.values()) + sum(self._writing.values())
+        backlog_bytes = sum(self.gathered.values()) + self.writing_bytes
         return (
             self._ticks < self._congested_until
             or (load.cpu >= SATURATED_SHARE and self._ticks < self._active_until)

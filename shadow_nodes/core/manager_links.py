@@ -78,6 +78,9 @@ class ManagerLinks:
             self._report(replace(sighting, state=LinkState.UP))
         return True
 
+    def is_superseded(self, link: LinkId) -> bool:
+        return self._links[link].superseded
+
     def process(self, link: LinkId) -> tuple[str, int]:
         known = self._links[link]
         return known.manager, known.process_id

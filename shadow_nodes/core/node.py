@@ -9,6 +9,7 @@ Invariant: no promise and no Appended is sent before the write that it reports h
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from itertools import islice
 
 import msgspec
@@ -19,7 +20,7 @@ from shadow_nodes.core.checkpoint_scheduler import SpaceReclaimer
 from shadow_nodes.core.delegated_commits import DelegatedCommits
 from shadow_nodes.core.integrity.checked_store import CheckedStore
 from shadow_nodes.core.integrity.repairs import Repairs
-from shadow_nodes.core.live_traffic import LiveTraffic
+from shadow_nodes.core.live_traffic import LiveTraffic, has_spare_cpu
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.manager_links import ManagerLinks
 from shadow_nodes.core.memory_budget import PLENTY, MemoryBudget
@@ -37,6 +38,7 @@ from shadow_nodes.core.replica_stats import ReplicaStats
 from shadow_nodes.core.response_size import result_bytes
 from shadow_nodes.core.store_generation import StoreGeneration
 from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, ShardWrite, Store, StoreIdentity
+from shadow_nodes.core.write_shaper import WriteShaper
 from shadow_nodes.core.write_times import WriteTimes
 from shadowq.now import Now
 from shadowq.protocol import versions
@@ -137,6 +139,7 @@ class NodeCore:
         self.traffic = LiveTraffic()
         self.losses = Losses(config.node)
         self.room = SpaceReclaimer(self.replicas, self._pending, self.census)
+        self.shaper = WriteShaper(lambda: has_spare_cpu(self.room.load) and not self.room.memory.scarce)
         self.repairs = Repairs(
             config.node, self.checked, self.replicas, self._pending, copies=self.copies, room=self.room
         )
@@ -188,6 +191,9 @@ class NodeCore:
         )
 
     def disconnected(self, link: LinkId) -> None:
+        if held := self.shaper.flush(link):
+            with suppress(ProtocolError):  # the link is closed already
+                self.receive_held(link, held, self._now)
         self._links.disconnected(link)
         self._to_list.pop(link, None)
         self._outbox_reads = {key: ask for key, ask in self._outbox_reads.items() if key[0] != link}
@@ -201,6 +207,7 @@ class NodeCore:
             self._writing_ms += HEARTBEAT_INTERVAL_MS
         self._links.tick(now)
         self.traffic.tick()
+        self.shaper.tick(now.monotonic_ms)
         self.repairs.tick(now)
         self.copies.tick(now.monotonic_ms)
         for link in list(self._to_list):
@@ -217,9 +224,17 @@ class NodeCore:
         """
         if not self._links.heard(link, now):
             return
-        self._now = now
         if not messages:
             self._links.echo(link)
+        self._handle(link, self.shaper.admit(link, messages, now.monotonic_ms), now)
+
+    def receive_held(self, link: LinkId, messages: list[ToNode], now: Now) -> None:
+        """As ``receive``, for those that the shaper has released."""
+        if not self._links.is_superseded(link):
+            self._handle(link, messages, now)
+
+    def _handle(self, link: LinkId, messages: list[ToNode], now: Now) -> None:
+        self._now = now
         if self._aging.given_up:
             messages = [message for message in messages if isinstance(message, Recovered | Ping)]
         if self._delegated.lacks_room:
@@ -257,6 +272,7 @@ class NodeCore:
             if message.entries:
                 self._pending.appended[link, message.shard] = Appended(message.shard, message.token, answer)
                 self.traffic.gathered[link] += size_bytes
+                self.shaper.appended_bytes[message.shard] += size_bytes
                 if self.copies.requests:  # the owner streams again: a copy would bring each entry a second time
                     self.copies.forget(message.shard)
             has_news = replica.committed.seq > before or 0 < message.commit_seq <= replica.delegated_seq
@@ -287,7 +303,7 @@ class NodeCore:
         reports = self._links.exchange_reports(link, message.etcd_report)
         if message.congested:
             self.traffic.hear_of_congestion()
-        load, unwritten = self.room.load, self.traffic.unwritten_bytes(link)
+        load, unwritten = self.room.load, self.traffic.unwritten_bytes(link) + self.shaper.held_bytes[link]
         pong = Pong(message.sent_at, now.clock_ms, load, identity.age, identity.written_ms, faults, reports, unwritten)
         if self.checked.damage:
             pong = replace(pong, damaged=self.repairs.lacking_peers(now))
@@ -524,7 +540,7 @@ class NodeCore:
 
     def measured(self, load: Load, memory: MemoryBudget = PLENTY) -> None:
         """Takes over the node's latest load. Call it about once a second."""
-        self.room.measured(load, memory)
+        self.room.measured(replace(load, disk_busy=max(load.disk_busy, self.shaper.busy)), memory)
 
     # --- restores from a backup ------------------------------------------------------------------------------------
 

@@ -1,4 +1,4 @@
-"""Which resource limits a path. The answer is for people and for promotion. For flow control it is a hint."""
+"""Where a path's work waits. Which resource limits it is an estimate, for people and for promotion."""
 
 from __future__ import annotations
 

@@ -13,7 +13,6 @@ from collections.abc import Callable
 from math import inf, sqrt
 from statistics import fmean
 
-from distribution_manager.core.overload.quota_detector import QuotaDetector
 from shadowq.protocol.limits import KIB, MIB
 
 SIZE_BYTES_MIN = 16 * KIB
@@ -24,6 +23,8 @@ DELAY_SHARE = 0.15
 """Of the base latency at the owner, if that is more: slow disks are uneven, too."""
 SLACK_BYTES = 1 * KIB
 """A window may queue the geometric mean of this and its size on top of that delay."""
+OPERATION_SLACK_BYTES_MAX = 32 * KIB
+"""Or else one operation: a window of few would be crowded out, and leave a disk nothing to commit in groups."""
 ANSWER_WAIT_SHARE = 0.73
 """A remote owner's answer waits on its link behind the next operation's replication, however small the window is.
 The slack covers this share of a large operation, and the target delay the rest."""
@@ -42,9 +43,7 @@ LARGE_BYTES = 64 * KIB
 """Such operations grow a window no faster than they shrink it. One too many is a long queue."""
 HUGE_BYTES = 256 * KIB
 HOP_BYTES_MIN = 1_280 * KIB
-"""A cut for quiet operations or a quota leaves so much in flight on each hop, but two to three operations.
-A link would idle with fewer. A scarce disk needs only DISK_OPERATIONS_MIN, if they keep it this busy."""
-DISK_OPERATIONS_MIN, DISK_BUSY_SHARE = 1.2, 0.8
+"""A cut for quiet operations leaves so much in flight on each hop, but two to three operations, or a link idles."""
 QUIET_DELAY_MS = 40
 """A quiet operation is late if it exceeds its least latency by this, and by that latency."""
 LATE_AGAIN_MS = 1_000
@@ -74,10 +73,9 @@ class CongestionWindow:
     __slots__ = (  # without them, CPython is slow to read more than 30 attributes
         "_base_cost", "_byte_ms", "_bytes", "_credible_ms", "_cut_ms", "_full_ms", "_held_size", "_held_until_ms",
         "_is_probed", "_last_ms", "_late_since", "_latency_ms", "_least_ms", "_needed_size", "_next_probe_ms",
-        "_probe_end_ms", "_probe_limit", "_probe_ms", "_probed", "_quiet_late_ms", "_quiet_ms", "_quota", "_ramp_gain",
+        "_probe_end_ms", "_probe_limit", "_probe_ms", "_probed", "_quiet_late_ms", "_quiet_ms", "_ramp_gain",
         "_ramps_up", "_refilled_ms", "_size_before", "_unix_ms", "_unprobed_ms", "_usual_cost", "answer_wait_ms",
-        "base_ms", "flight", "has_scarce_disk", "lacks_cores", "limit", "next_send_ms", "ramped_ms", "round_ms", "size",
-        "to_owner_ms",
+        "base_ms", "flight", "lacks_cores", "limit", "next_send_ms", "ramped_ms", "round_ms", "size", "to_owner_ms",
     )  # fmt: skip
 
     def __init__(self, unix_ms: Callable[[], int], size: float = 0) -> None:
@@ -90,14 +88,12 @@ class CongestionWindow:
         """Its operations meet this queue twice. It counts once, or the owner's own clients would crowd them out."""
         self.round_ms = 0.0
         """Of this manager's event loop, if that is saturated. No window can shorten it."""
-        self.has_scarce_disk = False
         self.lacks_cores = False
         """Whether quiet clients share a manager that waits for a core. Each huge operation makes that worse."""
         self.ramped_ms = -inf
         """When it last grew quickly."""
         self.next_send_ms = 0.0
         self._unix_ms = unix_ms
-        self._quota = QuotaDetector()
         self._is_probed = False
         """Until then, the base is the least latency."""
         self._ramps_up = True
@@ -132,9 +128,6 @@ class CongestionWindow:
     def acknowledged(self, cost: int, sent_ms: int, now_ms: int, is_limiting: bool, is_harmless: bool = False) -> None:
         """``is_harmless``: nobody minds this operation's delay."""
         latency_ms = now_ms - sent_ms or 1
-        is_first_ramp = self._ramps_up and not self._needed_size
-        if is_limiting and not is_first_ramp and 2 * cost >= self._usual_cost:
-            self._quota.acknowledged(cost, latency_ms, now_ms)
         self._bytes += cost
         self._byte_ms += cost * latency_ms
         if latency_ms < self._least_ms and 2 * cost >= self._usual_cost:
@@ -158,19 +151,23 @@ class CongestionWindow:
             self._probe_if_queued(cost, now_ms, is_limiting, is_harmless)
         self.limit = self._probe_limit if now_ms < self._probe_end_ms else self.size
 
+    def _target_ms(self) -> float:
+        usual_ms, excused_ms = self.base_ms, ROUNDS_PER_OPERATION * self.round_ms
+        if self._usual_cost >= HUGE_BYTES:  # their own transfers and rounds are no reason for a longer queue
+            usual_ms, excused_ms = min(usual_ms, self._quiet_ms), 0
+        elif self._usual_cost < LARGE_BYTES:  # for others, the slack has the answers' wait
+            excused_ms += min(self.answer_wait_ms, ANSWER_WAIT_MS_MAX)
+        return self.base_ms + max(DELAY_MS, DELAY_SHARE * (usual_ms - self.to_owner_ms)) + excused_ms
+
     def _resize(self, cost: int, latency_ms: int, now_ms: int, is_limiting: bool) -> None:
         """The slack lets small windows catch up with large ones. It also has a large message's transfer on each hop."""
-        usual_ms, rounds_ms = self.base_ms, ROUNDS_PER_OPERATION * self.round_ms
-        if self._usual_cost >= HUGE_BYTES:  # their own transfers and rounds are no reason for a longer queue
-            usual_ms, rounds_ms = min(usual_ms, self._quiet_ms), 0
-        target_ms = self.base_ms + max(DELAY_MS, DELAY_SHARE * (usual_ms - self.to_owner_ms)) + rounds_ms
-        if self._usual_cost < LARGE_BYTES:
-            target_ms += min(self.answer_wait_ms, ANSWER_WAIT_MS_MAX)
+        target_ms = self._target_ms()
         self._latency_ms += min(1, cost / self.size) * (min(latency_ms, 2 * target_ms) - self._latency_ms)
         self._usual_cost += min(1, 2 * cost / self.size) * (cost - self._usual_cost)
         if is_usual := 2 * cost >= self._usual_cost:  # smaller ones are quicker, however full the path is
             self._last_ms = latency_ms
-        slack = sqrt(SLACK_BYTES * self.size) + self._hops * max(0, max(cost, self._usual_cost) - self._base_cost)
+        slack = max(sqrt(SLACK_BYTES * self.size), min(self._usual_cost, OPERATION_SLACK_BYTES_MAX))
+        slack += self._hops * max(0, max(cost, self._usual_cost) - self._base_cost)
         if self.to_owner_ms and self._usual_cost >= LARGE_BYTES:
             slack += ANSWER_WAIT_SHARE * self._usual_cost
         self._full_ms = target_ms + self._latency_ms * slack / self.size
@@ -199,8 +196,7 @@ class CongestionWindow:
             self.size = min(size_max, used + gain * cost)
 
     def _size_max(self, now_ms: int) -> float:
-        size_max = max(self._held_size, self._least_limit) if now_ms < self._held_until_ms else SIZE_BYTES_MAX
-        return min(size_max, max(self.size, self._quota.size_max, self._least_limit))
+        return max(self._held_size, self._least_limit) if now_ms < self._held_until_ms else SIZE_BYTES_MAX
 
     def quiet_acknowledged(self, sent_ms: int, now_ms: int) -> None:
         """A small operation has passed the full window. Among huge ones, it meets peaks that the mean delay hides."""
@@ -220,11 +216,7 @@ class CongestionWindow:
 
     @property
     def _least_limit(self) -> float:
-        least = self._hops * min(max(HOP_BYTES_MIN, 2 * self._usual_cost), 3 * self._usual_cost)
-        if not self.has_scarce_disk or self._usual_cost < HUGE_BYTES:
-            return least
-        writes_per_trip = self._latency_ms / max(1, self._latency_ms - self._quiet_ms)
-        return min(least, max(self._hops * DISK_OPERATIONS_MIN, DISK_BUSY_SHARE * writes_per_trip) * self._usual_cost)
+        return self._hops * min(max(HOP_BYTES_MIN, 2 * self._usual_cost), 3 * self._usual_cost)
 
     def _probe_if_queued(self, cost: int, now_ms: int, is_limiting: bool, is_harmless: bool) -> None:
         self._next_probe_ms = now_ms + PROBE_INTERVAL_MS - (self._unix_ms() + DELAY_MS) % PROBE_INTERVAL_MS + DELAY_MS
@@ -281,5 +273,5 @@ class CongestionWindow:
         self.base_ms, self._is_probed, self._ramps_up = inf, False, True
         self._base_cost, self._probed, self._ramp_gain = 0, [], RAMP_GAIN
         self._probe_end_ms = self._refilled_ms = self._held_until_ms = -inf
-        self._quiet_ms, self._credible_ms, self._quota = inf, inf, QuotaDetector()
+        self._quiet_ms = self._credible_ms = inf
         self.size = max(self.size, self._size_before)

@@ -26,7 +26,7 @@ from distribution_manager.core.queue_config.shard_layout import is_asynchronous
 from distribution_manager.core.routing.request import Request
 from shadowq.protocol.commands import Receive, Refusal, Refused, Send, ShardKey
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, KIB, OPERATION_HOLD_MS
-from shadowq.protocol.saturation import DISK, Bottleneck
+from shadowq.protocol.saturation import Bottleneck
 
 RESERVE_BYTES = 16 * KIB
 """Beyond a full window, for the flows that have nothing waiting."""
@@ -119,7 +119,6 @@ class Path:
         kept_ms = NAME_KEPT_MS if found.resource == self.bottleneck.resource else RESOURCE_KEPT_MS
         if found == self.bottleneck or now_ms - self._named_ms >= min(kept_ms, self._named_ms - self.queue.since_ms):
             self.bottleneck, self._named_ms = found, now_ms
-        self.window.has_scarce_disk = found.resource == DISK
 
 
 class PacedRequest(Request, kw_only=True):

@@ -19,6 +19,7 @@ import os
 import secrets
 import shutil
 import struct
+import time
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -55,6 +56,8 @@ ZEROS_AHEAD_BYTES = 512 * KIB
 """After so many small commits in a row, one that reaches blocks which were never written fills so many with zeros. The
 next syncs then need not change the file system's own records, which halves their time. Large commits would only be
 written twice."""
+ZEROS_SECONDS_MAX, ZEROS_SYNCS_MAX, ZEROS_PAUSE_COMMITS = 0.04, 3, 4_096
+"""If they take so long, plus so many usual syncs, the disk lacks bandwidth. Then they pause: they would halve it."""
 ZEROS_AT_ONCE_BYTES = 32 * KIB
 """Linux caches what one call writes as one piece, and every later sync within a piece looks at all its blocks."""
 _CREATING = "creating-segment"
@@ -205,6 +208,7 @@ class SegmentLog:
         self._dropped = False
         self._small_commits = 0
         """How many have come since the last large one."""
+        self._zeros_from_commit, self._sync_seconds = 0, 0.0
         self._closed = False
         self._readers: list[int] = []
         """For each reader, the number of the newest segment that it may need."""
@@ -334,12 +338,17 @@ class SegmentLog:
         parts[0] = packed + crc32(head, crc32(packed)).to_bytes(4, "little")
         end = segment.end + commit_bytes
         self._small_commits = self._small_commits + 1 if commit_bytes <= SMALL_COMMIT_BYTES_MAX else 0
-        if self._small_commits >= SMALL_COMMITS_MIN and end > segment.zeroed:
+        wants_zeros = self._small_commits >= SMALL_COMMITS_MIN and number >= self._zeros_from_commit
+        if has_zeros := wants_zeros and end > segment.zeroed:
             segment.zeroed = min(_next_block(end) + ZEROS_AHEAD_BYTES, segment.size_bytes)
             for offset in range(_next_block(end), segment.zeroed, ZEROS_AT_ONCE_BYTES):
                 _write_all(segment.descriptor, bytes(min(ZEROS_AT_ONCE_BYTES, segment.zeroed - offset)), offset)
         _write_all(segment.descriptor, b"".join(parts), segment.end)
+        began_s = time.monotonic()
         disk.sync_data(segment.descriptor)
+        usual_s, self._sync_seconds = self._sync_seconds, time.monotonic() - began_s
+        if has_zeros and self._sync_seconds > ZEROS_SECONDS_MAX + ZEROS_SYNCS_MAX * usual_s:
+            self._zeros_from_commit = number + ZEROS_PAUSE_COMMITS
         os.pwrite(self._mark, _packed_mark(number), 0)
         place = place_at(segment.number, segment.end + _COMMIT_HEAD.size + len(head))
         segment.last_began = segment.end

@@ -31,6 +31,8 @@ READING_SHARE = 0.1
 PROGRESS_US = 50 * MS
 """As LinkSocket reports the parts of a large frame."""
 METER_US = 500 * MS
+SLICE_US = 100 * MS
+"""Linux grants a disk's quota for so long at once. A write beyond it waits until the quota has caught up."""
 
 
 class Capacities(msgspec.Struct, frozen=True):
@@ -38,6 +40,7 @@ class Capacities(msgspec.Struct, frozen=True):
 
     link: float = inf
     disk: float = inf
+    disk_quota: float = inf
     node_cpu: float = inf
     manager_cpu: float = inf
     owner_cpu: float = inf
@@ -48,6 +51,7 @@ class CostlyWorld(World):
         super().__init__(plan, tracing)
         self.capacities = capacities
         self._link_free_us = Counter()
+        self._quota_used_us = Counter()
         self._owed_us = Counter()
         self._busy_us = Counter()
         self._in_round = set()
@@ -75,6 +79,12 @@ class CostlyWorld(World):
         took_us = (
             self.plan.fsync_us * self.random.uniform(0.5, 1.5) + node.writing_bytes * SECOND / self.capacities.disk
         )
+        now_us = self.loop.now_us
+        slice_us = now_us - now_us % SLICE_US
+        used_us = max(self._quota_used_us[node], slice_us - SLICE_US // 2)
+        used_us = self._quota_used_us[node] = used_us + node.writing_bytes * SECOND / self.capacities.disk_quota
+        if used_us > slice_us + SLICE_US:
+            took_us += used_us - now_us
         self._busy_us[node, "disk"] += took_us
         node.timer(took_us, written)
 

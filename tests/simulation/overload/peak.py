@@ -45,6 +45,8 @@ def draw_peak(seed: int) -> Peak:
     if resource == "manager_cpu":
         size_bytes, per_s = 4_000, 1_000
     rest = random.choice("abc"), random.choice((1, 1, 3, 12)), random.choice((40, 40, 100)), random.choice((1, 1, 8))
+    if resource == "disk" and random.random() >= 0.5:
+        resource = "disk_quota"
     return Peak(resource, size_bytes, per_s, times, regions, *rest)
 
 
@@ -83,7 +85,7 @@ class PeakWorld(LoadedWorld):
         def least_share(parts: list[list]) -> float:
             return len(parts) * min(goodput(calls, WARM_S, PEAK_S) for calls in parts) / peak.per_s
 
-        named = statuses[peak.resource.replace("owner", "manager")] / max(len(refused), 1)
+        named = statuses[peak.resource.replace("owner", "manager").removesuffix("_quota")] / max(len(refused), 1)
         self.figures = {  # each with its least and its greatest value
             "goodput": (least_share([loud]), 0.8 if peak.resource == "link" else 0.7, 1.1),
             "a queue's share": (least_share(by_queue), 0.3, 1.1),

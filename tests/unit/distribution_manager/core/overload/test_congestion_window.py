@@ -39,16 +39,6 @@ def test_two_operations_stay_in_flight_and_the_cut_ends():
     assert window.size > 2.02 * MIB
 
 
-def test_a_cut_deepens_once_a_disk_is_known_to_be_scarce():
-    window = full_window(MIB)
-    window.size = 3 * MIB
-    for sent_ms in range(100, 1_000, 100):
-        window.quiet_acknowledged(sent_ms, sent_ms + 90)
-    window.has_scarce_disk = True
-    window.acknowledged(MIB, 1_000, 1_040, is_limiting=True)
-    assert window.size == 1.5 * MIB
-
-
 def test_two_stalls_with_harmless_operations_between_them_are_no_queue():
     window = full_window(KIB)
     for sent_ms, latency_ms in (100, 300), (500, 80), (900, 300):

@@ -2,13 +2,11 @@
 
 import random
 from collections import defaultdict
-from math import inf
 from statistics import fmean, median
 
 import pytest
 
 from distribution_manager.core.overload.congestion_window import CongestionWindow
-from distribution_manager.core.overload.quota_detector import REMEMBERED_MS, QuotaDetector
 
 TRIP_MS, SLICE_MS, RAMP_MS, RUN_MS = 44, 100, 6_000, 20_000
 CAPACITY = 10_000
@@ -67,15 +65,6 @@ def test_an_uneven_disk_does_not_keep_the_link_from_filling(slow_share, slow_ms)
         return now_ms + (slow_ms if chance.random() < slow_share else 2)
 
     assert fmean(flood(25_000, CAPACITY, written_ms)[0] for _ in range(6)) > 0.8
-
-
-def test_a_quota_is_forgotten_after_a_long_pause():
-    detector = QuotaDetector()
-    for now_ms in range(RAMP_MS):
-        detector.acknowledged(CAPACITY, TRIP_MS + now_ms % 2 * SLICE_MS, now_ms)
-    assert detector.size_max < 2 * TRIP_MS * CAPACITY
-    detector.acknowledged(CAPACITY, TRIP_MS, RAMP_MS + REMEMBERED_MS)
-    assert detector.size_max == inf
 
 
 def test_a_saturated_node_that_stalls_for_its_checkpoints_does_not_ratchet_the_window_up():

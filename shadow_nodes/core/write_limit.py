@@ -1,0 +1,116 @@
+"""How many bytes a saturated disk takes without stalling: see docs/design/write-shaping.md.
+
+Model: what it writes between two close stalls is its *ceiling*. The limit *holds* below that, and then *probes*: it
+rises quickly. Close stalls in a probe confirm the ceiling. Several in a hold, or none in a probe, end the limit.
+Invariant: the limit is never below HOLD_SHARE of a throughput that the disk has had without it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import exp, inf
+
+from shadowq.protocol.limits import KIB
+
+STALL_MS, STALL_SYNCS = 15, 3
+"""A write is *slow* if it takes this long, plus so many syncs. It *stalls* unless its size explains that."""
+LONG_STALL_MS = 30
+"""Shorter ones neither begin a limit nor count against one."""
+SYNC_DRIFT_MS, BEST_RATE_KEPT = 0.05, 0.99
+"""The quickest sync ages with each write, and the best rate with each tick."""
+STALLED_SHARE, CLOSE_MS = 0.35, 500
+"""Two stalls are close if the second has taken this share of the time since the first. Under a limit they are
+shorter, and this distance is enough."""
+WARY_MS = 250
+CEILING_MIN = 1 * KIB
+HOLD_SHARE, PROBE_SHARE_MAX, PROBE_SHARE_PER_MS = 0.87, 1.7, 0.0004
+HOLD_MS_FIRST, HOLD_MS = 300, 10_000
+KEPT_HOLDS = 10
+"""A probe rises only while the limit is used. It ends after so many times the length of its hold."""
+STRIKES_MAX = 3
+REST_MS_STEP, REST_MS_MAX = 4_000, 120_000
+"""After each needless limit, the next one is tried later: this disk is uneven, whatever its load."""
+MEAN_MS = 1_000
+PIECE_BYTES_MIN, PIECE_MS, PIECE_SYNCS = 128 * KIB, 15, 8
+
+
+class WriteLimit:
+    """Rates are bytes per millisecond. ``sync_ms``: of the quickest writes."""
+
+    def __init__(self, is_wanted: Callable[[], bool]) -> None:
+        self.rate = self.sync_ms = inf
+        self.wary_until_ms = -inf
+        """A write was slow, and a stall may follow until then."""
+        self._is_wanted = is_wanted
+        self._ceiling = self._mean_rate = 0.0
+        self._best_rate = 1.0
+        self._hold_ms = self._began_ms = self._strikes = self._rest_ms = self._bytes_since_stall = 0
+        self._stalled_ms = self._written_ms = self._rests_until_ms = -inf
+
+    @property
+    def piece_bytes(self) -> float:
+        """Writes of this size keep up with the load."""
+        return max(PIECE_BYTES_MIN, self._mean_rate * (PIECE_MS + PIECE_SYNCS * self.sync_ms))
+
+    def still_writing(self, took_ms: float, now_ms: int) -> None:
+        if took_ms >= STALL_MS + STALL_SYNCS * self.sync_ms and self._may_limit(now_ms):
+            self.wary_until_ms = now_ms + WARY_MS
+
+    def _may_limit(self, now_ms: int) -> bool:
+        return now_ms >= self._rests_until_ms and self._is_wanted()
+
+    def written(self, size_bytes: int, took_ms: float, now_ms: int) -> bool:
+        """Returns whether the write has stalled."""
+        mean_rate = self._mean_rate * exp((self._written_ms - now_ms) / MEAN_MS)
+        self._mean_rate = mean_rate + size_bytes / MEAN_MS
+        self._written_ms, self.sync_ms = now_ms, min(took_ms, self.sync_ms + SYNC_DRIFT_MS)
+        self._bytes_since_stall += size_bytes
+        self._best_rate = max(self._best_rate, size_bytes / max(1, took_ms))
+        self.still_writing(took_ms, now_ms)
+        if (stall_ms := took_ms - STALL_SYNCS * self.sync_ms - size_bytes / self._best_rate) < STALL_MS:
+            return False
+        passed_ms = max(took_ms, now_ms - self._stalled_ms)
+        is_close, is_long = took_ms >= STALLED_SHARE * passed_ms, stall_ms >= LONG_STALL_MS
+        if not self._may_limit(now_ms):
+            self.rate = inf
+        elif self.rate == inf:
+            ceiling = max(self._bytes_since_stall / passed_ms, mean_rate)
+            if is_close and is_long and ceiling >= CEILING_MIN:
+                self._hold(ceiling, HOLD_MS_FIRST, now_ms)
+        elif is_close or passed_ms <= CLOSE_MS:
+            self._strikes += is_long
+            self._stalled_under_limit(mean_rate, now_ms)
+        self._stalled_ms, self._bytes_since_stall = now_ms, 0
+        return True
+
+    def _stalled_under_limit(self, mean_rate: float, now_ms: int) -> None:
+        if self.rate >= self._ceiling:
+            if self._hold_ms == HOLD_MS:
+                self._rest_ms = 0
+            self._hold(max(self._ceiling, mean_rate), HOLD_MS, now_ms)
+        elif self._strikes > STRIKES_MAX:
+            self._end_as_needless(now_ms)
+
+    def _hold(self, ceiling: float, hold_ms: int, now_ms: int) -> None:
+        self._ceiling, self._hold_ms, self._began_ms, self._strikes = ceiling, hold_ms, now_ms, 0
+        self.rate = HOLD_SHARE * ceiling
+
+    def _end_as_needless(self, now_ms: int) -> None:
+        if now_ms - self._rests_until_ms > REST_MS_MAX:
+            self._rest_ms = 0
+        self.rate, self._rests_until_ms = inf, now_ms + self._rest_ms
+        self._rest_ms = min(2 * self._rest_ms + REST_MS_STEP, REST_MS_MAX)
+
+    def use(self, size_bytes: int, now_ms: int) -> float:
+        """Returns how long they take at the limit."""
+        takes_ms = size_bytes / self.rate
+        if takes_ms and now_ms - self._began_ms >= self._hold_ms:
+            self.rate += PROBE_SHARE_PER_MS * takes_ms * self._ceiling
+            if self.rate > PROBE_SHARE_MAX * self._ceiling:
+                self._end_as_needless(now_ms)
+        return takes_ms
+
+    def tick(self, now_ms: int) -> None:
+        self._best_rate = max(1, BEST_RATE_KEPT * self._best_rate)
+        if now_ms - self._began_ms > KEPT_HOLDS * self._hold_ms:
+            self.rate = inf

@@ -1,0 +1,152 @@
+"""Keeps a saturated disk just short of stalling, so that quiet shards stay quick: see docs/design/write-shaping.md.
+
+Model: while there is a limit (write_limit.py), entries wait here before the core sees them, as on a slower link. The
+managers' windows then hold the rest back. Far smaller entries of other shards pass.
+Invariants: nothing is dropped. On each link, a shard's messages keep their order, and an unlisted message overtakes
+none. The wait and the memory are bounded.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable
+from math import inf
+from typing import NamedTuple
+
+from shadow_nodes.core.pending_output import LinkId
+from shadow_nodes.core.write_limit import PIECE_SYNCS, STALL_SYNCS, WriteLimit
+from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, MIB
+from shadowq.protocol.node_messages import Append, Ask, Confirm, Delegate, Inspect, Ping, Pulse, RememberAges, ToNode
+
+HELD_BYTES_MAX, HELD_MESSAGES_MAX, HELD_MS_MAX = 12 * MIB, 2_048, 1_000
+GATHERED_MS, BURST_MS = 10, 20
+"""Entries leave no more often, since each fsync writes some blocks of its own. So much of unused time is saved."""
+LONG_WRITE_MS = 30
+QUIET_SHARE = 1 / 8
+"""Of the busiest shard's bytes, or of the usual size of an Append."""
+REMEMBERED_MS = 5_000
+SMOOTHING = 1 / 4
+
+
+class _Held(NamedTuple):
+    link: LinkId
+    shard: ShardKey | None
+    message: ToNode
+    size_bytes: int
+    since_ms: int
+
+
+class WriteShaper:
+    """``has_resources``: whether the node has CPU time and memory to spare. Otherwise, stalls are not the disk's."""
+
+    def __init__(self, has_resources: Callable[[], bool]) -> None:
+        self.limit = WriteLimit(lambda: has_resources() and self._has_quiet_shard())
+        self.held: deque[_Held] = deque()
+        self.held_bytes = Counter[LinkId]()
+        self.appended_bytes: dict[ShardKey, int] = defaultdict(int)
+        """Lately. The core counts them."""
+        self.busy = 0.0
+        """The share of the limit that is used."""
+        self._appended_before: dict[ShardKey, int] = {}
+        self._is_shared: bool | None = None
+        """With a quiet shard. It is found out once in a tick at most."""
+        self._held_of = Counter[tuple[LinkId, ShardKey | None]]()
+        self._free_ms = self._released_ms = self._forgotten_ms = -inf
+        self._usual_bytes = self._used_ms = 0.0
+
+    def _has_quiet_shard(self) -> bool:
+        if self._is_shared is None:
+            sizes = (Counter(self._appended_before) + Counter(self.appended_bytes)).values()
+            self._is_shared = bool(sizes) and min(sizes) <= QUIET_SHARE * max(sizes)
+        return self._is_shared
+
+    def admit(self, link: LinkId, messages: list[ToNode], now_ms: int) -> list[ToNode]:
+        """Returns those of the link that are to be handled now."""
+        if not self.held and self.limit.rate == inf and now_ms >= self.limit.wary_until_ms:
+            return messages
+        passing: list[ToNode] = []
+        for message in messages:
+            if isinstance(message, Append | Delegate | Ask):
+                size_bytes = sum(map(len, message.entries)) if isinstance(message, Append) else 0
+                if self._is_small(size_bytes) and (link, message.shard) not in self._held_of:
+                    self._charge(size_bytes, now_ms)
+                    passing.append(message)
+                else:
+                    self._hold(_Held(link, message.shard, message, size_bytes, now_ms))
+            elif isinstance(message, Inspect | RememberAges):
+                self._hold(_Held(link, None, message, 0, now_ms))
+            elif isinstance(message, Ping | Pulse | Confirm):
+                passing.append(message)
+            else:
+                passing += *self.flush(link), message
+        if len(self.held) > HELD_MESSAGES_MAX or self.held_bytes.total() > HELD_BYTES_MAX:
+            passing += self.flush(link)
+        return passing
+
+    def _is_small(self, size_bytes: int) -> bool:
+        weight = size_bytes / max(1, size_bytes, self._usual_bytes)
+        self._usual_bytes += SMOOTHING * weight * (size_bytes - self._usual_bytes)
+        return size_bytes <= QUIET_SHARE * self._usual_bytes
+
+    def _hold(self, one: _Held) -> None:
+        self.held.append(one)
+        self.held_bytes[one.link] += one.size_bytes
+        self._held_of[one.link, one.shard] += 1
+
+    def _let_go(self, one: _Held) -> ToNode:
+        self.held_bytes -= Counter({one.link: one.size_bytes})
+        if left := self._held_of.pop((one.link, one.shard)) - 1:
+            self._held_of[one.link, one.shard] = left
+        return one.message
+
+    def _charge(self, size_bytes: int, now_ms: int) -> None:
+        takes_ms = self.limit.use(size_bytes, now_ms)
+        self._used_ms += takes_ms
+        begins_ms = max(self._free_ms, now_ms - BURST_MS - STALL_SYNCS * self.limit.sync_ms)
+        self._free_ms = min(begins_ms + takes_ms, now_ms + HELD_MS_MAX)
+
+    def flush(self, link: LinkId) -> list[ToNode]:
+        flushed = [self._let_go(one) for one in self.held if one.link == link]
+        self.held = deque(one for one in self.held if one.link != link)
+        return flushed
+
+    def wait_ms(self, now_ms: int, *, is_writing: bool) -> float:
+        """Until the first of ``held`` is due. Entries must not gather behind a write: it may be stalling."""
+        first = self.held[0]
+        if not first.size_bytes:
+            return 0
+        if self.limit.rate == inf:
+            due_ms = self.limit.wary_until_ms if is_writing else self._free_ms
+        else:
+            due_ms = inf if is_writing else max(self._free_ms, self._released_ms + GATHERED_MS)
+        return max(0, min(due_ms, first.since_ms + HELD_MS_MAX) - now_ms)
+
+    def release(self, now_ms: int, *, is_writing: bool) -> dict[LinkId, list[ToNode]]:
+        due: dict[LinkId, list[ToNode]] = defaultdict(list)
+        size_bytes = 0
+        while self.held and not self.wait_ms(now_ms, is_writing=is_writing):
+            one = self.held.popleft()
+            self._charge(one.size_bytes, now_ms)
+            due[one.link].append(self._let_go(one))
+            size_bytes += one.size_bytes
+            is_writing |= self.limit.rate == inf and size_bytes >= self.limit.piece_bytes
+        if size_bytes:
+            self._released_ms = now_ms
+        return due
+
+    def written(self, size_bytes: int, took_ms: float, now_ms: int) -> None:
+        has_stalled = self.limit.written(size_bytes, took_ms, now_ms)
+        if self.limit.rate == inf:  # after a long write, what has waited gets one of its own
+            self._free_ms = now_ms + (took_ms >= LONG_WRITE_MS + PIECE_SYNCS * self.limit.sync_ms)
+        elif has_stalled:  # the quota is overdrawn
+            self._free_ms = max(self._free_ms, now_ms + min(took_ms / 2, HELD_MS_MAX))
+
+    def tick(self, now_ms: int) -> None:
+        """Call it every HEARTBEAT_INTERVAL_MS."""
+        self.limit.tick(now_ms)
+        self._is_shared = None
+        self.busy, self._used_ms = min(1, (self.busy + self._used_ms / HEARTBEAT_INTERVAL_MS) / 2), 0.0
+        if now_ms - self._forgotten_ms >= REMEMBERED_MS:
+            self._appended_before, self.appended_bytes = self.appended_bytes, defaultdict(int)
+            self._forgotten_ms = now_ms
