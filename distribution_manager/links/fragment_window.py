@@ -21,6 +21,7 @@ DELAY_S, DELAY_SHARE = 0.015, 0.25
 """The target: so much more than the base round trip, or this share of it."""
 GAIN, RAMP_GAIN = 0.5, 1.0
 """Per round trip: of the error, and of the size while there is hardly any delay."""
+RETURN_WAIT_S_MAX = 0.05
 BURST_S = 0.003
 PAUSE_S_MAX = PULSE_INTERVAL_MS / 1000
 PERIOD_S = 2.0
@@ -37,7 +38,10 @@ class FragmentWindow:
         self._sent_s = self._paced_s = self._period_ends_s = -inf
         self._least_s, self._foreign_s = inf, 0.0
         """The base round trip is their sum."""
+        self._least_one_way_s = inf
+        """It includes the offset between the clocks."""
         self._trips_s = deque[float](maxlen=FILTERED_TRIPS)
+        self._returns_s = deque[float](maxlen=FILTERED_TRIPS)
         self._ramps_up = True
         self._bytes_per_s = 0.0
         """In the last period."""
@@ -60,7 +64,8 @@ class FragmentWindow:
             paced_bytes = self._size * (2 if self._ramps_up else 1)  # as in Linux's slow start
             self._paced_s = max(self._paced_s, now_s - BURST_S) + base_s * size_bytes / paced_bytes
 
-    def acknowledged(self, now_s: float) -> None:
+    def acknowledged(self, arrived_s: float, now_s: float) -> None:
+        """``arrived_s``: by the receiver's clock."""
         if not self._unacknowledged:
             return
         sent_s, size_bytes = self._unacknowledged.popleft()
@@ -69,18 +74,27 @@ class FragmentWindow:
         if now_s >= self._period_ends_s:
             self._begin_period(now_s)
         self._least_s = min(self._least_s, trip_s)
+        self._returns_s.append(self._wait_on_return_s(arrived_s - sent_s, trip_s - self._least_s))
         base_s = self._least_s + self._foreign_s
         delay_s = max(DELAY_S, DELAY_SHARE * base_s)
         self._trips_s.append(trip_s)
         late_s = min(self._trips_s) - base_s - delay_s
         self._ramps_up = trip_s < self._least_s + delay_s / 4
         gain = RAMP_GAIN if self._ramps_up else GAIN * min(1, -late_s / min(self._trips_s))
-        least_bytes = max(SIZE_BYTES_MIN, self._bytes_per_s * (base_s + delay_s / 2))
+        least_bytes = max(SIZE_BYTES_MIN, self._bytes_per_s * (base_s + min(self._returns_s) + delay_s / 2))
         most_bytes = min(SIZE_BYTES_MAX, max(self._size, 2 * (self._flight_bytes + size_bytes)))
         self._size = max(least_bytes, min(most_bytes, self._size + gain * size_bytes))
         self._period_bytes += size_bytes
         if self._size == least_bytes:
-            self._late_byte_s += size_bytes * min(late_s, base_s + delay_s)  # a stall counts little
+            self._late_byte_s += size_bytes * min(late_s - min(self._returns_s), base_s + delay_s)  # less for a stall
+
+    def _wait_on_return_s(self, one_way_s: float, waited_s: float) -> float:
+        """It is not foreign, or links in opposite directions would allow for each other's queues, and keep growing.
+
+        Neither way has waited for longer than both. That corrects the clocks' drift.
+        """
+        self._least_one_way_s = min(one_way_s, max(self._least_one_way_s, one_way_s - waited_s))
+        return min(waited_s - (one_way_s - self._least_one_way_s), RETURN_WAIT_S_MAX)
 
     def _begin_period(self, now_s: float) -> None:
         late_s = self._late_byte_s / max(1, self._period_bytes)

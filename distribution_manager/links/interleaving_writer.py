@@ -34,8 +34,8 @@ class InterleavingWriter(FrameWriter[M]):
         else:
             self._write(frame)
 
-    def _acknowledged(self) -> None:
-        self._interleaver.window.acknowledged(self._loop.time())
+    def _acknowledged(self, arrived_s: float) -> None:
+        self._interleaver.window.acknowledged(arrived_s, self._loop.time())
         self._advance()
 
     def _advance(self) -> None:

@@ -1,7 +1,7 @@
 """Parts of a link's frames, between which other frames may pass: see docs/design/link-interleaving.md.
 
 Format: a frame that begins with MARK, which MessagePack never uses. A second byte says what it is. A fragment's bytes
-follow. The receiver answers each fragment with ACK.
+follow. The receiver answers each fragment with ACK and its monotonic time: microseconds, in 8 bytes, little-endian.
 Invariant: at most one frame is incomplete, of at most FRAME_BYTES_MAX.
 """
 
@@ -12,6 +12,15 @@ from shadowq.protocol.limits import FRAME_BYTES_MAX
 
 MARK = b"\xc1"
 MORE, LAST, ACK = MARK + b"\0", MARK + b"\1", MARK + b"\2"
+_TIME_BYTES = 8
+
+
+def acknowledgement(now_s: float) -> bytes:
+    return ACK + round(now_s * 1e6).to_bytes(_TIME_BYTES, "little", signed=True)
+
+
+def arrival_s(ack: bytes) -> float:
+    return int.from_bytes(ack[len(ACK) :][:_TIME_BYTES], "little", signed=True) / 1e6
 
 
 class Reassembly:

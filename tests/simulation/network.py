@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from distribution_manager.core.cluster.manager_messages import decode_manager_frame, encode_manager_frame
 from distribution_manager.links.interleaving import Interleaver
-from shadowq.protocol.fragments import ACK, MARK, Reassembly
+from shadowq.protocol.fragments import ACK, MARK, Reassembly, acknowledgement, arrival_s
 from shadowq.protocol.node_messages import decode_to_manager, decode_to_node, encode_frame
 from tests.cluster.connection import FIN, Connection
 from tests.cluster.loop import MS, SECOND
@@ -173,12 +173,12 @@ class TcpConnection(Connection):
             super().accept(first)
 
     def hand_over(self, target: Process, payload: Any) -> None:
-        if payload == ACK:
-            self._interleaver.window.acknowledged(self.network.world.loop.now_us / SECOND)
+        if payload[: len(ACK)] == ACK:
+            self._interleaver.window.acknowledged(arrival_s(payload), self.network.world.loop.now_us / SECOND)
             self._advance()
             return
         if payload[:1] == MARK:
-            self.send(target, ACK)
+            self.send(target, acknowledgement(target.now().monotonic_ms / 1000))
             payload = self._reassembly.add(payload) or []
         super().hand_over(target, self._decode(target, payload) if isinstance(payload, bytes) else payload)
 

@@ -33,14 +33,14 @@ class Link:
     def __init__(self, bytes_per_s=2e6):
         self.sender = interleaving.Interleaver(encode_frame, self._write, lambda: self.is_wanted)
         self.is_wanted, self.bytes_per_s, self.trip_s = True, bytes_per_s, lambda: 0.04
-        self.now_s = self.free_s = self.written_bytes = 0
+        self.now_s = self.free_s = self.return_s = self.written_bytes = 0
         self.arrived, self.acks, self._reassembly = [], deque(), fragments.Reassembly()
 
     def _write(self, frame):
         self.written_bytes += len(frame)
         self.free_s = max(self.free_s, self.now_s) + len(frame) / self.bytes_per_s
         if frame.startswith(fragments.MARK):
-            self.acks.append(self.free_s + self.trip_s())
+            self.acks.append(self.free_s + self.trip_s() + self.return_s)
             frame = self._reassembly.add(frame)
         self.arrived += decode_to_node(frame) if frame else []
 
@@ -55,7 +55,7 @@ class Link:
             self.now_s = min(self.sender.advance(self.now_s), self.acks[0] if self.acks else inf, end_s)
             while self.acks and self.acks[0] <= self.now_s:
                 self.acks.popleft()
-                self.sender.window.acknowledged(self.now_s)
+                self.sender.window.acknowledged(1.0001 * (self.now_s - self.return_s) + 500, self.now_s)
         return (self.written_bytes - before) / seconds / self.bytes_per_s
 
 
@@ -104,6 +104,18 @@ def test_a_delay_that_others_cause_does_not_starve_it(least_s, most_s, share):
     link.trip_s = lambda: random.uniform(least_s, most_s)
     link.run(20)
     assert link.run(5) > share
+
+
+def test_a_queue_on_the_way_back_neither_slows_it_nor_lengthens_its_own():
+    link = Link()
+    link.send(append("a", 32_000_000))
+    link.run(2)
+    for step in range(40):
+        link.return_s = step / 1000
+        link.run(0.02)
+    for _ in range(12):
+        assert link.run(1) > 0.95
+        assert link.free_s - link.now_s < 0.045
 
 
 def test_light_traffic_does_not_inflate_the_window():
