@@ -233,8 +233,8 @@ class NodeDriver:
             self.guard(self._begin_batch)
 
     def _release_held(self) -> None:
-        shaper, now = self.core.shaper, self._clock.now()
-        for link, messages in shaper.release(now.monotonic_ms, is_writing=self.is_writing).items():
+        shaper, now, is_writing = self.core.shaper, self._clock.now(), self._write_in_progress is not None
+        for link, messages in shaper.release(now.monotonic_ms, is_writing=is_writing).items():
             try:
                 self.core.receive_held(link, messages, now)
             except ProtocolError as error:
@@ -242,7 +242,7 @@ class NodeDriver:
         if self._release_timer is not None:
             self._release_timer.cancel()
         if shaper.held:
-            wait_ms = shaper.wait_ms(now.monotonic_ms, is_writing=self.is_writing)
+            wait_ms = shaper.wait_ms(now.monotonic_ms, is_writing=is_writing)
             self._release_timer = self._loop.call_later(ceil(wait_ms) / 1000, self.wake)
 
     def _begin_batch(self) -> None:

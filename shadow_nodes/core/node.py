@@ -191,7 +191,7 @@ class NodeCore:
         )
 
     def disconnected(self, link: LinkId) -> None:
-        if held := self.shaper.flush(link):
+        if held := self.shaper.flush(link, self._now.monotonic_ms):
             with suppress(ProtocolError):  # the link is closed already
                 self.receive_held(link, held, self._now)
         self._links.disconnected(link)

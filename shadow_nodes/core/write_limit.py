@@ -22,6 +22,8 @@ STALLED_SHARE, CLOSE_MS = 0.35, 500
 """Two stalls are close if the second has taken this share of the time since the first. Under a limit they are
 shorter, and this distance is enough."""
 WARY_MS = 250
+ALWAYS_WARY_MS = 250
+"""The batch that gathers behind such a write might take so long that the node would seem to have failed."""
 CEILING_MIN = 1 * KIB
 HOLD_SHARE, PROBE_SHARE_MAX, PROBE_SHARE_PER_MS = 0.87, 1.7, 0.0004
 HOLD_MS_FIRST, HOLD_MS = 300, 10_000
@@ -53,7 +55,8 @@ class WriteLimit:
         return max(PIECE_BYTES_MIN, self._mean_rate * (PIECE_MS + PIECE_SYNCS * self.sync_ms))
 
     def still_writing(self, took_ms: float, now_ms: int) -> None:
-        if took_ms >= STALL_MS + STALL_SYNCS * self.sync_ms and self._may_limit(now_ms):
+        late_ms = took_ms - STALL_SYNCS * self.sync_ms
+        if late_ms >= STALL_MS and (late_ms >= ALWAYS_WARY_MS or self._may_limit(now_ms)):
             self.wary_until_ms = now_ms + WARY_MS
 
     def _may_limit(self, now_ms: int) -> bool:

@@ -3,15 +3,15 @@
 Model: while there is a limit (write_limit.py), entries wait here before the core sees them, as on a slower link. The
 managers' windows then hold the rest back. Far smaller entries of other shards pass.
 Invariants: nothing is dropped. On each link, a shard's messages keep their order, and an unlisted message overtakes
-none. The wait and the memory are bounded.
+none. No entry waits that is known to be committed. The wait and the memory are bounded.
 """
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict, deque
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
+from dataclasses import dataclass
 from math import inf
-from typing import NamedTuple
 
 from shadow_nodes.core.pending_output import LinkId
 from shadow_nodes.core.write_limit import PIECE_SYNCS, STALL_SYNCS, WriteLimit
@@ -19,22 +19,28 @@ from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, MIB
 from shadowq.protocol.node_messages import Append, Ask, Confirm, Delegate, Inspect, Ping, Pulse, RememberAges, ToNode
 
-HELD_BYTES_MAX, HELD_MESSAGES_MAX, HELD_MS_MAX = 12 * MIB, 2_048, 1_000
+HELD_BYTES_MAX, HELD_MESSAGES_MAX, HELD_MS_MAX = 12 * MIB, 2_048, 4_000
+PAUSE_MS_MAX = 1_000
 GATHERED_MS, BURST_MS = 10, 20
 """Entries leave no more often, since each fsync writes some blocks of its own. So much of unused time is saved."""
 LONG_WRITE_MS = 30
 QUIET_SHARE = 1 / 8
 """Of the busiest shard's bytes, or of the usual size of an Append."""
-REMEMBERED_MS = 5_000
+COUNTED_MS, QUIET_REMEMBERED_MS = 5_000, 60_000
 SMOOTHING = 1 / 4
 
 
-class _Held(NamedTuple):
+@dataclass(eq=False, slots=True)
+class _Held:
     link: LinkId
     shard: ShardKey | None
     message: ToNode
     size_bytes: int
     since_ms: int
+
+    def is_committed_by(self, later: ToNode) -> bool:
+        mine = self.message
+        return isinstance(mine, Append) and isinstance(later, Append) and mine.previous.seq < later.commit_seq
 
 
 class WriteShaper:
@@ -42,24 +48,25 @@ class WriteShaper:
 
     def __init__(self, has_resources: Callable[[], bool]) -> None:
         self.limit = WriteLimit(lambda: has_resources() and self._has_quiet_shard())
-        self.held: deque[_Held] = deque()
+        self.held: OrderedDict[_Held, None] = OrderedDict()
         self.held_bytes = Counter[LinkId]()
         self.appended_bytes: dict[ShardKey, int] = defaultdict(int)
         """Lately. The core counts them."""
         self.busy = 0.0
         """The share of the limit that is used."""
-        self._appended_before: dict[ShardKey, int] = {}
-        self._is_shared: bool | None = None
-        """With a quiet shard. It is found out once in a tick at most."""
-        self._held_of = Counter[tuple[LinkId, ShardKey | None]]()
-        self._free_ms = self._released_ms = self._forgotten_ms = -inf
+        self._is_reviewed = False
+        """Whether ``appended_bytes`` has been, since the last tick."""
+        self._held_of: dict[tuple[LinkId, ShardKey | None], deque[_Held]] = defaultdict(deque)
+        self._free_ms = self._released_ms = self._counted_from_ms = self._quiet_until_ms = -inf
+        self._ticked_ms = 0
         self._usual_bytes = self._used_ms = 0.0
 
     def _has_quiet_shard(self) -> bool:
-        if self._is_shared is None:
-            sizes = (Counter(self._appended_before) + Counter(self.appended_bytes)).values()
-            self._is_shared = bool(sizes) and min(sizes) <= QUIET_SHARE * max(sizes)
-        return self._is_shared
+        if not self._is_reviewed:
+            self._is_reviewed, sizes = True, self.appended_bytes.values()
+            if sizes and min(sizes) <= QUIET_SHARE * max(sizes):
+                self._quiet_until_ms = self._ticked_ms + QUIET_REMEMBERED_MS
+        return self._ticked_ms < self._quiet_until_ms
 
     def admit(self, link: LinkId, messages: list[ToNode], now_ms: int) -> list[ToNode]:
         """Returns those of the link that are to be handled now."""
@@ -68,21 +75,26 @@ class WriteShaper:
         passing: list[ToNode] = []
         for message in messages:
             if isinstance(message, Append | Delegate | Ask):
-                size_bytes = sum(map(len, message.entries)) if isinstance(message, Append) else 0
-                if self._is_small(size_bytes) and (link, message.shard) not in self._held_of:
-                    self._charge(size_bytes, now_ms)
-                    passing.append(message)
-                else:
-                    self._hold(_Held(link, message.shard, message, size_bytes, now_ms))
+                passing += self._admit_to_shard(link, message, now_ms)
             elif isinstance(message, Inspect | RememberAges):
                 self._hold(_Held(link, None, message, 0, now_ms))
             elif isinstance(message, Ping | Pulse | Confirm):
                 passing.append(message)
             else:
-                passing += *self.flush(link), message
+                passing += *self.flush(link, now_ms), message
         if len(self.held) > HELD_MESSAGES_MAX or self.held_bytes.total() > HELD_BYTES_MAX:
-            passing += self.flush(link)
+            passing += self.flush(link, now_ms)
         return passing
+
+    def _admit_to_shard(self, link: LinkId, message: Append | Delegate | Ask, now_ms: int) -> list[ToNode]:
+        """If a quorum has gone on without this node, holding entries slows no sender down. It only delays results."""
+        size_bytes = sum(map(len, message.entries)) if isinstance(message, Append) else 0
+        self._hold(_Held(link, message.shard, message, size_bytes, now_ms))
+        waiting = self._held_of[link, message.shard]
+        is_quiet = self._is_small(size_bytes) and len(waiting) == 1
+        if is_quiet or waiting[0].is_committed_by(message):
+            return [self._let_go(one, now_ms) for one in list(waiting)]
+        return []
 
     def _is_small(self, size_bytes: int) -> bool:
         weight = size_bytes / max(1, size_bytes, self._usual_bytes)
@@ -90,30 +102,32 @@ class WriteShaper:
         return size_bytes <= QUIET_SHARE * self._usual_bytes
 
     def _hold(self, one: _Held) -> None:
-        self.held.append(one)
+        self.held[one] = None
         self.held_bytes[one.link] += one.size_bytes
-        self._held_of[one.link, one.shard] += 1
+        self._held_of[one.link, one.shard].append(one)
 
-    def _let_go(self, one: _Held) -> ToNode:
+    def _let_go(self, one: _Held, now_ms: int) -> ToNode:
+        """It must be the first of its shard and link."""
+        del self.held[one]
         self.held_bytes -= Counter({one.link: one.size_bytes})
-        if left := self._held_of.pop((one.link, one.shard)) - 1:
-            self._held_of[one.link, one.shard] = left
+        self._held_of[one.link, one.shard].popleft()
+        if not self._held_of[one.link, one.shard]:
+            del self._held_of[one.link, one.shard]
+        self._charge(one.size_bytes, now_ms)
         return one.message
 
     def _charge(self, size_bytes: int, now_ms: int) -> None:
         takes_ms = self.limit.use(size_bytes, now_ms)
         self._used_ms += takes_ms
         begins_ms = max(self._free_ms, now_ms - BURST_MS - STALL_SYNCS * self.limit.sync_ms)
-        self._free_ms = min(begins_ms + takes_ms, now_ms + HELD_MS_MAX)
+        self._free_ms = min(begins_ms + takes_ms, now_ms + PAUSE_MS_MAX)
 
-    def flush(self, link: LinkId) -> list[ToNode]:
-        flushed = [self._let_go(one) for one in self.held if one.link == link]
-        self.held = deque(one for one in self.held if one.link != link)
-        return flushed
+    def flush(self, link: LinkId, now_ms: int) -> list[ToNode]:
+        return [self._let_go(one, now_ms) for one in list(self.held) if one.link == link]
 
     def wait_ms(self, now_ms: int, *, is_writing: bool) -> float:
         """Until the first of ``held`` is due. Entries must not gather behind a write: it may be stalling."""
-        first = self.held[0]
+        first = next(iter(self.held))
         if not first.size_bytes:
             return 0
         if self.limit.rate == inf:
@@ -126,9 +140,8 @@ class WriteShaper:
         due: dict[LinkId, list[ToNode]] = defaultdict(list)
         size_bytes = 0
         while self.held and not self.wait_ms(now_ms, is_writing=is_writing):
-            one = self.held.popleft()
-            self._charge(one.size_bytes, now_ms)
-            due[one.link].append(self._let_go(one))
+            one = next(iter(self.held))
+            due[one.link].append(self._let_go(one, now_ms))
             size_bytes += one.size_bytes
             is_writing |= self.limit.rate == inf and size_bytes >= self.limit.piece_bytes
         if size_bytes:
@@ -140,13 +153,13 @@ class WriteShaper:
         if self.limit.rate == inf:  # after a long write, what has waited gets one of its own
             self._free_ms = now_ms + (took_ms >= LONG_WRITE_MS + PIECE_SYNCS * self.limit.sync_ms)
         elif has_stalled:  # the quota is overdrawn
-            self._free_ms = max(self._free_ms, now_ms + min(took_ms / 2, HELD_MS_MAX))
+            self._free_ms = max(self._free_ms, now_ms + min(took_ms / 2, PAUSE_MS_MAX))
 
     def tick(self, now_ms: int) -> None:
         """Call it every HEARTBEAT_INTERVAL_MS."""
         self.limit.tick(now_ms)
-        self._is_shared = None
+        self._is_reviewed, self._ticked_ms = False, now_ms
         self.busy, self._used_ms = min(1, (self.busy + self._used_ms / HEARTBEAT_INTERVAL_MS) / 2), 0.0
-        if now_ms - self._forgotten_ms >= REMEMBERED_MS:
-            self._appended_before, self.appended_bytes = self.appended_bytes, defaultdict(int)
-            self._forgotten_ms = now_ms
+        if now_ms - self._counted_from_ms >= COUNTED_MS:
+            self._has_quiet_shard()
+            self.appended_bytes, self._counted_from_ms = defaultdict(int), now_ms

@@ -116,7 +116,7 @@ class Node(Process):
             self.wake()
 
     def received(self, link: Any, messages: list[Any]) -> None:
-        if self._writing:
+        if self._writing and not self.core.out_of_room:
             self.core.shaper.limit.still_writing(self._writing_ms, self.now().monotonic_ms)
         self.core.receive(link.number, messages, self.now())
         self.wake()
@@ -150,11 +150,11 @@ class Node(Process):
             self._write(self.core.take_batch())
 
     def _release_held(self) -> None:
-        shaper, now = self.core.shaper, self.now()
-        for link, messages in shaper.release(now.monotonic_ms, is_writing=self._writing).items():
+        shaper, now, is_writing = self.core.shaper, self.now(), self._writing and not self.core.out_of_room
+        for link, messages in shaper.release(now.monotonic_ms, is_writing=is_writing).items():
             self.core.receive_held(link, messages, now)
         if shaper.held:
-            due_ms = ceil(now.monotonic_ms + shaper.wait_ms(now.monotonic_ms, is_writing=self._writing))
+            due_ms = ceil(now.monotonic_ms + shaper.wait_ms(now.monotonic_ms, is_writing=is_writing))
             if not now.monotonic_ms < self._release_ms <= due_ms:
                 self._release_ms = due_ms
                 self.timer(ceil((due_ms - now.monotonic_ms) * MS / self.clock.rate), self.wake)

@@ -71,6 +71,8 @@ class Path:
         """When it last stood still, idle or in an outage."""
         self.slow_ms = -inf
         """When its operations last got through, but were very late."""
+        self.stuck_ms = -inf
+        """When a shard was last held back. What has waited since is paced: as one entry, it might get stuck again."""
         self.is_own = owner == env.me.manager
         self.has_alarm = False
         self.bottleneck = shedding.cpu
@@ -182,7 +184,8 @@ class FlowControl:
             return
         path = request.path = self._known.get(shard) or self._path_of(request)
         request.cost, window = cost, path.window
-        if window.flight < window.limit and not path.queue.flows:
+        limit = window.limit if request.arrived.monotonic_ms >= path.stuck_ms else 1
+        if window.flight < limit and not path.queue.flows:
             window.flight += cost
             request.of_window, request.sent_ms = cost, self._env.now.monotonic_ms
             self._dispatch(request)
@@ -192,6 +195,7 @@ class FlowControl:
     def _hold_back(self, request: PacedRequest) -> None:
         """All shards of a very slow path look stuck."""
         path, now_ms = self._path_of(request), self._env.now.monotonic_ms
+        path.stuck_ms = now_ms
         if _is_refusable(request) and path.would_expire(request, now_ms):
             self.refuse(request, path.bottleneck)
         else:
