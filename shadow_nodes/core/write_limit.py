@@ -1,7 +1,8 @@
 """How many bytes a saturated disk takes without stalling: see docs/design/write-shaping.md.
 
-Model: what it writes between two close stalls is its *ceiling*. The limit *holds* below that, and then *probes*: it
-rises quickly. Close stalls in a probe confirm the ceiling. Several in a hold, or none in a probe, end the limit.
+Model: at its quota, a disk stalls *steadily*: three times in close succession, with the same throughput in between.
+That is its *ceiling*. The limit *holds* below it, and then *probes*: it rises quickly. Steady stalls in a probe confirm
+the ceiling. A probe without them ends the limit, and so do several stalls in a hold.
 Invariant: the limit is never below HOLD_SHARE of a throughput that the disk has had without it.
 """
 
@@ -14,13 +15,11 @@ from shadowq.protocol.limits import KIB
 
 STALL_MS, STALL_SYNCS = 15, 3
 """A write is *slow* if it takes this long, plus so many syncs. It *stalls* unless its size explains that."""
-LONG_STALL_MS = 30
-"""Shorter ones neither begin a limit nor count against one."""
 SYNC_DRIFT_MS, BEST_RATE_KEPT = 0.05, 0.99
 """The quickest sync ages with each write, and the best rate with each tick."""
-STALLED_SHARE, CLOSE_MS = 0.35, 500
-"""Two stalls are close if the second has taken this share of the time since the first. Under a limit they are
-shorter, and this distance is enough."""
+STALLED_SHARE, PROBED_STALLED_SHARE = 0.35, 0.1
+"""Two stalls are close if the second has taken this share of the time since the first."""
+STEADY_SHARE = 0.8
 WARY_MS = 250
 ALWAYS_WARY_MS = 250
 """The batch that gathers behind such a write might take so long that the node would seem to have failed."""
@@ -29,11 +28,16 @@ HOLD_SHARE, PROBE_SHARE_MAX, PROBE_SHARE_PER_MS = 0.87, 1.7, 0.0004
 HOLD_MS_FIRST, HOLD_MS = 300, 10_000
 KEPT_HOLDS = 10
 """A probe rises only while the limit is used. It ends after so many times the length of its hold."""
-STRIKES_MAX = 3
+STRIKES_MAX, STRIKE_MS = 3, 30
+"""So many stalls of this length may happen in a hold."""
 REST_MS_STEP, REST_MS_MAX = 4_000, 120_000
 """After each needless limit, the next one is tried later: this disk is uneven, whatever its load."""
 MEAN_MS = 1_000
 PIECE_BYTES_MIN, PIECE_MS, PIECE_SYNCS = 128 * KIB, 15, 8
+
+
+def _are_alike(*rates: float) -> bool:
+    return min(rates) >= STEADY_SHARE * max(rates)
 
 
 class WriteLimit:
@@ -44,7 +48,7 @@ class WriteLimit:
         self.wary_until_ms = -inf
         """A write was slow, and a stall may follow until then."""
         self._is_wanted = is_wanted
-        self._ceiling = self._mean_rate = 0.0
+        self._ceiling = self._mean_rate = self._stalled_rate = 0.0
         self._best_rate = 1.0
         self._hold_ms = self._began_ms = self._strikes = self._rest_ms = self._bytes_since_stall = 0
         self._stalled_ms = self._written_ms = self._rests_until_ms = -inf
@@ -56,14 +60,10 @@ class WriteLimit:
 
     def still_writing(self, took_ms: float, now_ms: int) -> None:
         late_ms = took_ms - STALL_SYNCS * self.sync_ms
-        if late_ms >= STALL_MS and (late_ms >= ALWAYS_WARY_MS or self._may_limit(now_ms)):
+        if late_ms >= STALL_MS and (late_ms >= ALWAYS_WARY_MS or self._is_wanted()):
             self.wary_until_ms = now_ms + WARY_MS
 
-    def _may_limit(self, now_ms: int) -> bool:
-        return now_ms >= self._rests_until_ms and self._is_wanted()
-
-    def written(self, size_bytes: int, took_ms: float, now_ms: int) -> bool:
-        """Returns whether the write has stalled."""
+    def written(self, size_bytes: int, took_ms: float, now_ms: int) -> None:
         mean_rate = self._mean_rate * exp((self._written_ms - now_ms) / MEAN_MS)
         self._mean_rate = mean_rate + size_bytes / MEAN_MS
         self._written_ms, self.sync_ms = now_ms, min(took_ms, self.sync_ms + SYNC_DRIFT_MS)
@@ -71,28 +71,28 @@ class WriteLimit:
         self._best_rate = max(self._best_rate, size_bytes / max(1, took_ms))
         self.still_writing(took_ms, now_ms)
         if (stall_ms := took_ms - STALL_SYNCS * self.sync_ms - size_bytes / self._best_rate) < STALL_MS:
-            return False
-        passed_ms = max(took_ms, now_ms - self._stalled_ms)
-        is_close, is_long = took_ms >= STALLED_SHARE * passed_ms, stall_ms >= LONG_STALL_MS
-        if not self._may_limit(now_ms):
+            return
+        steady_rate = self._steady_rate(took_ms, now_ms)
+        if now_ms < self._rests_until_ms or not self._is_wanted():
             self.rate = inf
         elif self.rate == inf:
-            ceiling = max(self._bytes_since_stall / passed_ms, mean_rate)
-            if is_close and is_long and ceiling >= CEILING_MIN:
-                self._hold(ceiling, HOLD_MS_FIRST, now_ms)
-        elif is_close or passed_ms <= CLOSE_MS:
-            self._strikes += is_long
-            self._stalled_under_limit(mean_rate, now_ms)
-        self._stalled_ms, self._bytes_since_stall = now_ms, 0
-        return True
-
-    def _stalled_under_limit(self, mean_rate: float, now_ms: int) -> None:
-        if self.rate >= self._ceiling:
-            if self._hold_ms == HOLD_MS:
-                self._rest_ms = 0
+            if steady_rate >= max(CEILING_MIN, STEADY_SHARE * mean_rate):
+                self._hold(max(steady_rate, mean_rate), HOLD_MS_FIRST, now_ms)
+        elif self.rate < self._ceiling:
+            self._strikes += stall_ms >= STRIKE_MS and took_ms > size_bytes / self.rate  # or else it has kept up
+            if self._strikes > STRIKES_MAX:
+                self._end_as_needless(now_ms)
+        elif _are_alike(steady_rate, self._ceiling):
+            self._rest_ms = 0 if self._hold_ms == HOLD_MS else self._rest_ms
             self._hold(max(self._ceiling, mean_rate), HOLD_MS, now_ms)
-        elif self._strikes > STRIKES_MAX:
-            self._end_as_needless(now_ms)
+
+    def _steady_rate(self, took_ms: float, now_ms: int) -> float:
+        """Notes a stall. Returns 0 unless they are steady."""
+        passed_ms, before = max(took_ms, now_ms - self._stalled_ms), self._stalled_rate
+        is_close = took_ms >= passed_ms * (STALLED_SHARE if self.rate == inf else PROBED_STALLED_SHARE)
+        self._stalled_rate = self._bytes_since_stall / passed_ms if is_close else 0
+        self._stalled_ms, self._bytes_since_stall = now_ms, 0
+        return (before + self._stalled_rate) / 2 if _are_alike(before, self._stalled_rate) else 0
 
     def _hold(self, ceiling: float, hold_ms: int, now_ms: int) -> None:
         self._ceiling, self._hold_ms, self._began_ms, self._strikes = ceiling, hold_ms, now_ms, 0

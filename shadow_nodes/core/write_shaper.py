@@ -90,16 +90,12 @@ class WriteShaper:
         """If a quorum has gone on without this node, holding entries slows no sender down. It only delays results."""
         size_bytes = sum(map(len, message.entries)) if isinstance(message, Append) else 0
         self._hold(_Held(link, message.shard, message, size_bytes, now_ms))
-        waiting = self._held_of[link, message.shard]
-        is_quiet = self._is_small(size_bytes) and len(waiting) == 1
-        if is_quiet or waiting[0].is_committed_by(message):
-            return [self._let_go(one, now_ms) for one in list(waiting)]
-        return []
-
-    def _is_small(self, size_bytes: int) -> bool:
         weight = size_bytes / max(1, size_bytes, self._usual_bytes)
         self._usual_bytes += SMOOTHING * weight * (size_bytes - self._usual_bytes)
-        return size_bytes <= QUIET_SHARE * self._usual_bytes
+        waiting, small_bytes, passing = self._held_of[link, message.shard], QUIET_SHARE * self._usual_bytes, []
+        while waiting and (waiting[0].size_bytes <= small_bytes or waiting[0].is_committed_by(message)):
+            passing.append(self._let_go(waiting[0], now_ms))
+        return passing
 
     def _hold(self, one: _Held) -> None:
         self.held[one] = None
@@ -149,11 +145,12 @@ class WriteShaper:
         return due
 
     def written(self, size_bytes: int, took_ms: float, now_ms: int) -> None:
-        has_stalled = self.limit.written(size_bytes, took_ms, now_ms)
+        rate = self.limit.rate
+        self.limit.written(size_bytes, took_ms, now_ms)
         if self.limit.rate == inf:  # after a long write, what has waited gets one of its own
             self._free_ms = now_ms + (took_ms >= LONG_WRITE_MS + PIECE_SYNCS * self.limit.sync_ms)
-        elif has_stalled:  # the quota is overdrawn
-            self._free_ms = max(self._free_ms, now_ms + min(took_ms / 2, PAUSE_MS_MAX))
+        elif self.limit.rate < rate:  # a hold begins, and the quota is overdrawn
+            self._free_ms = max(self._free_ms, now_ms + min(took_ms, PAUSE_MS_MAX))
 
     def tick(self, now_ms: int) -> None:
         """Call it every HEARTBEAT_INTERVAL_MS."""

@@ -231,6 +231,20 @@ def test_a_region_goes_dark_at_four_fifths_of_the_capacity(dark, clients, trip_m
     assert max(some[-1].took_s for some in sends) < 0.3
 
 
+@pytest.mark.slow
+def test_a_replica_that_keeps_pausing_does_not_inflate_the_window():
+    world = LoadedWorld(LINK)
+    world.produce("a", [1], SIZE, 2 * PER_S, 16)
+    world.run_until(3)
+    quiet = world.produce("a", [0], 100, 20, 16)
+    for second in range(3, 16):
+        world.processes["nc"].pause()
+        world.run_until(second + 0.7)
+        world.processes["nc"].resume()
+        world.run_until(second + 1)
+    assert percentile(quiet[len(quiet) // 2 :], 0.9) < 3 * 0.042
+
+
 def test_a_disk_that_is_slow_to_sync_is_not_taken_for_a_full_one():
     world = LoadedWorld(Capacities(), fsync_us=60 * MS)
     quiet = world.produce("a", [0], 100, 20, 12)

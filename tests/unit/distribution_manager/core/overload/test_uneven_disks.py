@@ -1,4 +1,4 @@
-"""A flooded window before a node that commits in groups, to a disk that has a quota or is merely uneven."""
+"""A flooded window before a node that commits in groups, to an uneven disk."""
 
 import random
 from collections import defaultdict
@@ -8,7 +8,7 @@ import pytest
 
 from distribution_manager.core.overload.congestion_window import CongestionWindow
 
-TRIP_MS, SLICE_MS, RAMP_MS, RUN_MS = 44, 100, 6_000, 20_000
+TRIP_MS, RAMP_MS, RUN_MS = 44, 6_000, 20_000
 CAPACITY = 10_000
 """Bytes per millisecond."""
 
@@ -35,26 +35,6 @@ def flood(cost, link_rate, written_ms):
             answers[disk_free_ms + TRIP_MS] += gathered
             gathered = []
     return len(latencies) * cost / (CAPACITY * RUN_MS), sorted(latencies)[int(0.99 * len(latencies))]
-
-
-def with_quota(chance):
-    left = defaultdict(lambda: CAPACITY * SLICE_MS * chance.uniform(0.8, 1.2))
-
-    def written_ms(now_ms, size):
-        while size > left[now_ms // SLICE_MS]:
-            size -= left[now_ms // SLICE_MS]
-            now_ms += SLICE_MS - now_ms % SLICE_MS
-        left[now_ms // SLICE_MS] -= size
-        return now_ms + chance.randrange(3)
-
-    return written_ms
-
-
-@pytest.mark.parametrize("cost", [10_000, 50_000])
-def test_a_quota_does_not_inflate_the_window(cost):
-    runs = [flood(cost, 100 * CAPACITY, with_quota(random.Random(seed))) for seed in range(10)]
-    assert min(used for used, _ in runs) > 0.9
-    assert median(p99_ms for _, p99_ms in runs) < 3 * TRIP_MS
 
 
 @pytest.mark.parametrize(("slow_share", "slow_ms"), [(0.01, 100), (0.02, 50), (0.1, 50), (0.2, 40)])

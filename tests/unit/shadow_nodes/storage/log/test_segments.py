@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
@@ -167,3 +168,24 @@ def test_zeros_are_written_only_ahead_of_several_small_commits(
         for size in sizes:
             log.append(b"head", [b"e" * size])
     assert any(content.endswith(bytes(BLOCK_BYTES)) for content in written) == has_zeros
+
+
+@pytest.mark.parametrize(
+    ("usual_s", "with_zeros_s", "pauses"), [(0.001, 0.2, True), (0.001, 0.005, False), (0.1, 0.2, False)]
+)
+def test_zeros_pause_on_a_disk_that_lacks_bandwidth(tmp_path, monkeypatch, usual_s, with_zeros_s, pauses):
+    monkeypatch.setattr(segments, "SMALL_COMMITS_MIN", 2)
+    log, _ = opened(tmp_path)
+    seconds, zeroed = [], {BLOCK_BYTES}
+
+    def sync(_):
+        seconds.append(usual_s if log._newest.zeroed in zeroed else with_zeros_s)
+        zeroed.add(log._newest.zeroed)
+
+    with closing(log):
+        log.start_writing()
+        monkeypatch.setattr(segments, "time", SimpleNamespace(monotonic=lambda: sum(seconds)))
+        monkeypatch.setattr(segments.disk, "sync_data", sync)
+        for _ in range(6):
+            log.append(b"head", [b"e"])
+    assert (seconds.count(with_zeros_s) == 1) == pauses

@@ -1,0 +1,76 @@
+"""Floods on disks that have a quota, little bandwidth, or stalls of their own."""
+
+import pytest
+
+from shadow_nodes.core import write_shaper
+from tests.cluster.loop import MS
+from tests.simulation.overload.costs import Capacities
+from tests.simulation.overload.world import LoadedWorld, goodput, percentile
+from tests.simulation.plan import make_plan
+from tests.simulation.world import World
+
+RATE, NORMAL_S = 10e6, 0.042
+
+
+def flood(world, size, until_s, rate=2 * RATE):
+    quiet = world.produce("a", [0], 100, 20, until_s)
+    world.run_until(1)
+    return quiet, world.produce("a", [1], size, rate / size, until_s)
+
+
+@pytest.mark.parametrize("size", [pytest.param(10_000, marks=pytest.mark.slow), 50_000, 250_000, 1_000_000])
+def test_a_quiet_queue_does_not_wait_for_a_quota_that_a_flood_would_use_up(size):
+    world = LoadedWorld(Capacities(disk_quota=RATE))
+    quiet, sends = flood(world, size, 16)
+    world.run_until(17)
+    assert percentile(quiet, 0.9) < 1.5 * NORMAL_S
+    assert percentile([call for call in quiet if call.began_s > 2], 0.99) < 3 * NORMAL_S
+    assert goodput(sends, 5, 16) > 0.8 * RATE / size
+    assert {call.status for call in sends if call.began_s < 10} == {"ok", "disk"}
+
+
+@pytest.mark.parametrize("times", [0.5, 2])
+def test_the_limit_follows_a_quota_that_changes(times):
+    world = LoadedWorld(Capacities(disk_quota=RATE / 2))
+    quiet, sends = flood(world, 100_000, 24)
+    world.run_until(5)
+    world.capacities = Capacities(disk_quota=times * RATE / 2)
+    world.run_until(25)
+    assert goodput(sends, 18, 24) > 0.8 * times * RATE / 2 / 100_000
+    assert percentile([call for call in quiet if call.began_s > 18], 0.9) < 2 * NORMAL_S
+
+
+def test_a_quiet_call_waits_for_one_large_write_at_most():
+    world = LoadedWorld(Capacities(disk=RATE))
+    quiet, sends = flood(world, 500_000, 8)
+    world.run_until(9)
+    assert percentile([call for call in quiet if call.began_s > 2], 0.99) < NORMAL_S + 1.2 * 500_000 / RATE
+    assert goodput(sends, 3, 8) > 0.85 * RATE / 500_000
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("slow_share", "slow_ms"), [(0.01, 100), (0.02, 50), (0.1, 50), (0.2, 40)])
+def test_an_uneven_disk_is_not_limited_to_less_than_a_link_carries(slow_share, slow_ms):
+    world = LoadedWorld(Capacities(link=RATE))
+    world.write = lambda node, written: node.timer((slow_ms if world.random.random() < slow_share else 2) * MS, written)
+    _, sends = flood(world, 50_000, 20)
+    world.run_until(20)
+    assert goodput(sends, 6, 20) > 0.8 * RATE / 50_000
+
+
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 7))])
+def test_holding_entries_breaks_no_promise_under_faults(monkeypatch, seed):
+    """Other runs write too little for a limit."""
+    release, released = write_shaper.WriteShaper.release, []
+
+    def watched(self, now_ms, *, is_writing):
+        due = release(self, now_ms, is_writing=is_writing)
+        released.extend(message for messages in due.values() for message in messages)
+        return due
+
+    monkeypatch.setattr(write_shaper.WriteLimit, "tick", lambda self, now_ms: self._hold(1_000, 1_000, now_ms))
+    monkeypatch.setattr(write_shaper.WriteShaper, "release", watched)
+    monkeypatch.setattr(write_shaper, "QUIET_SHARE", 0.3)
+    report = World(make_plan(seed)).run()
+    assert (report.verdict, report.violations) == ("valid", [])
+    assert len(released) > 50

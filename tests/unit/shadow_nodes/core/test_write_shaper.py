@@ -1,0 +1,89 @@
+"""The order and the bounds of held entries. tests/simulation/test_scarce_disks.py has whole clusters."""
+
+from itertools import combinations
+from math import inf
+from random import Random
+
+import pytest
+
+from shadow_nodes.core import write_limit, write_shaper
+from shadowq.protocol.node_messages import LOG_START, NO_TOKEN, Append, Fence, Ping, Token
+
+QUOTA = 10_000
+"""Bytes per millisecond."""
+
+
+def append(shard, size, number=0, commit_seq=0):
+    return Append(shard, NO_TOKEN, LOG_START, [bytes(size)], commit_seq, False, number)
+
+
+def stall(shaper, *times_ms):
+    for now_ms in times_ms:
+        shaper.written(90 * QUOTA, 1, now_ms - 60)
+        shaper.written(10 * QUOTA, 60, now_ms)
+
+
+def limited(*, quiet_bytes=100, has_resources=True):
+    shaper = write_shaper.WriteShaper(lambda: has_resources)
+    shaper.appended_bytes |= {"loud": 1_000_000, "quiet": quiet_bytes}
+    stall(shaper, 0, 100, 200)
+    return shaper
+
+
+def test_steady_stalls_set_a_limit_below_what_was_written_between_them():
+    assert limited().limit.rate == write_limit.HOLD_SHARE * QUOTA
+
+
+@pytest.mark.parametrize("case", [{"quiet_bytes": 500_000}, {"has_resources": False}])
+def test_there_is_no_limit_without_a_quiet_shard_or_if_the_cpu_may_be_the_cause(case):
+    assert limited(**case).limit.rate == inf
+
+
+def test_a_limit_that_does_not_prevent_stalls_is_mostly_off():
+    shaper, rates = limited(), []
+    for now_ms in range(300, 30_000, 100):
+        stall(shaper, now_ms)
+        rates.append(shaper.limit.rate)
+    assert rates.count(inf) > 0.9 * len(rates)
+
+
+def test_a_limit_ends_if_the_disk_takes_more_or_nobody_uses_it():
+    used, unused, now_ms = limited(), limited(), 200
+    while takes_ms := used.limit.use(50_000, now_ms):
+        now_ms += takes_ms
+    assert 1_000 < now_ms < 3_000
+    unused.tick(4_000)
+    assert unused.limit.rate == inf
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_all_messages_pass_once_and_only_independent_ones_change_places(seed):
+    random, shaper, sent, passed = Random(seed), limited(), [], []
+    for now_ms in range(200, 400):
+        shard, link = random.choice("abc"), random.randrange(2)
+        appends = [append(shard, size, now_ms, random.random() < 0.1) for size in (1, 1, 1, 20_000, 60_000)]
+        message = random.choice([Ping(now_ms), Fence(shard, Token(now_ms, 0)), *appends, *appends])
+        sent.append((link, message))
+        passed += [(link, one) for one in shaper.admit(link, [message], now_ms)]
+        due = shaper.release(now_ms, is_writing=random.random() < 0.5)
+        passed += [(link, one) for link in due for one in due[link]]
+    due = shaper.release(400 + write_shaper.HELD_MS_MAX, is_writing=True)
+    places = [sent.index(one) for one in passed + [(link, one) for link in due for one in due[link]]]
+    assert places != sorted(places) == list(range(len(sent)))
+    assert not shaper.held_bytes
+    for (link, quick), (other, slow) in ((sent[a], sent[b]) for a, b in combinations(places, 2) if a > b):
+        assert link != other or type(quick) is Ping or (type(quick) is Append and quick.shard != slow.shard)
+
+
+def test_entries_wait_only_until_the_others_have_committed_them():
+    shaper, first, notice = limited(), append("loud", 50_000), append("loud", 0, commit_seq=1)
+    assert shaper.admit(1, [first], 200) == []
+    assert shaper.admit(1, [notice], 200) == [first, notice]
+
+
+@pytest.mark.parametrize("size", [1, 1_000_000])
+def test_what_is_held_has_a_bound(size):
+    shaper, message = limited(), append("loud", size)
+    for number in range(2 * write_shaper.HELD_MESSAGES_MAX):
+        shaper.admit(number % 2, [message], 200)
+        assert len(shaper.held) <= min(write_shaper.HELD_MESSAGES_MAX, write_shaper.HELD_BYTES_MAX / size)
