@@ -160,6 +160,16 @@ def test_consumers_keep_up_with_a_flood_of_sends(region):
     assert percentile(deletes, 0.9) < 1 < percentile([call for call in sends if call.status == "ok"], 0.5)
 
 
+@pytest.mark.parametrize("region", "ab")
+def test_waiting_sends_do_not_make_replicas_keep_the_bodies_of_deleted_messages(region):
+    world = LoadedWorld(Capacities(disk=5e6))
+    world.produce(region, [0], 100_000, 200, 8)
+    _, deletes = world.consume(region, 0, 2, 8)
+    machine = world.node_list[0].core.replicas[world.shards[0]].machine
+    assert max(world.run_until(step / 4) or machine.kept_results_bytes() for step in range(32)) < 1e6
+    assert len(deletes) > 30
+
+
 def test_waiting_long_polls_do_not_flood_a_link_that_replication_fills():
     world = LoadedWorld(LINK)
     receives, _ = world.consume("b", 1, 100, 6)

@@ -63,6 +63,8 @@ class _ClientRequest(PacedRequest, kw_only=True):
     router: Router
     earlier_ms: int = 0
     """How long the earlier steps of its call took."""
+    is_unsent: bool = False
+    """Flow control has held it back from the start. It gets its final counter when it leaves."""
     is_answered: bool = False
     """By the nearby replica. Then it only waits for the owner's Reply, for the sake of flow control."""
 
@@ -135,6 +137,8 @@ class Router:
         self._forward_number = 0
         self._mine: dict[ShardKey, OrderedDict[int, _ClientRequest]] = {}
         """Our own session's requests that are not finished, by counter, in rising order."""
+        self._unsent: dict[ShardKey, OrderedDict[int, _ClientRequest]] = {}
+        """Apart from those, or replicas would keep all results of their wait, and write the bodies again."""
         self._forwarded: dict[int, tuple[Request, ManagerProcess]] = {}
         self._recalled: dict[int, tuple[Request, ManagerProcess, int]] = {}
         """Requests that were repeated by another way, under the numbers and with the times of earlier Forwards."""
@@ -198,7 +202,29 @@ class Router:
             self.flow.offer(request)
         else:
             self.flow.refuse(request)
+        if request.waiter is not None and not request.repeated:
+            self._unlist(request)
+            request.is_unsent = True
+            self._unsent.setdefault(shard, OrderedDict())[counter] = request
         return request
+
+    def _renumber(self, request: _ClientRequest) -> None:
+        """Nobody has seen its id, and ``answered_below`` may have passed it."""
+        self._unlist(request)
+        request.counter = self._counter = self._counter + 1
+        mine = self._mine.setdefault(request.shard, OrderedDict())
+        mine[request.counter] = request
+        request.answered_below, request.is_unsent = next(iter(mine)), False
+
+    def _unlist(self, request: _ClientRequest) -> None:
+        by_shard = self._unsent if request.is_unsent else self._mine
+        requests = by_shard[request.shard]
+        del requests[request.counter]
+        if not requests:
+            del by_shard[request.shard]
+
+    def _own_requests(self) -> list[tuple[ShardKey, OrderedDict[int, _ClientRequest]]]:
+        return [*self._mine.items(), *self._unsent.items()]
 
     @contextmanager
     def continuing(self, step: Request) -> Iterator[None]:
@@ -231,10 +257,7 @@ class Router:
         """A request of this manager's own clients needs no answer any more."""
         if request.admitted_bytes:
             self._waiting_bytes.release((request.key, request.shard), request.admitted_bytes)
-        mine = self._mine[request.shard]
-        del mine[request.counter]
-        if not mine:
-            del self._mine[request.shard]
+        self._unlist(request)
 
     def received(self, request: _ClientRequest, batch: Batch) -> None:
         if type(request.command) is not Receive:
@@ -350,6 +373,8 @@ class Router:
     # --- routing ---------------------------------------------------------------------------------------------------
 
     def _route(self, request: PacedRequest) -> None:
+        if type(request) is _ClientRequest and request.is_unsent:
+            self._renumber(request)
         if self._env.directory.is_deleted(request.shard):
             request.finish(Verdict.GONE)
         elif self.refuses(request.shard):
@@ -568,25 +593,24 @@ class Router:
 
     @property
     def is_busy(self) -> bool:
-        return bool(self._mine or self._passing)
+        return bool(self._mine or self._unsent or self._passing)
 
     def has_overdue(self, shard: ShardKey, by_ms: int) -> bool:
         """Whether a request of our own clients is open so long after the end of its long poll or of its wait."""
-        since_ms, mine = self._env.now.monotonic_ms - by_ms, self._mine.get(shard)
-        return mine is not None and any(
-            one.wait_until_ms + one.excused_ms - one.earlier_ms <= since_ms for one in mine.values()
-        )
+        since_ms = self._env.now.monotonic_ms - by_ms
+        mine = (one for listed in (self._mine, self._unsent) if shard in listed for one in listed[shard].values())
+        return any(one.wait_until_ms + one.excused_ms - one.earlier_ms <= since_ms for one in mine)
 
     def busy_shards(self) -> list[ShardKey]:
         """The shards with open requests."""
-        return list(dict.fromkeys([*self._mine, *(request.shard for request in self._passing.values())]))
+        return list(dict.fromkeys([*self._mine, *self._unsent, *(request.shard for request in self._passing.values())]))
 
     def sweep(self) -> None:
         """Ends requests whose deadline has passed. Whether they were carried out is unknown."""
         now_ms = self._env.now.monotonic_ms
-        for refused in [one for shard, mine in self._mine.items() if self.refuses(shard) for one in mine.values()]:
+        for refused in [one for shard, mine in self._own_requests() if self.refuses(shard) for one in mine.values()]:
             self.withdraw(refused)
-        everything = [*(request for mine in self._mine.values() for request in mine.values()), *self._passing.values()]
+        everything = [*(one for _, mine in self._own_requests() for one in mine.values()), *self._passing.values()]
         late = [request for request in everything if request.expires_ms <= now_ms]
         for request in late:
             if request.forwarded:
@@ -605,4 +629,4 @@ class Router:
 
     @property
     def open_requests(self) -> int:
-        return sum(len(mine) for mine in self._mine.values()) + len(self._passing)
+        return sum(len(mine) for _, mine in self._own_requests()) + len(self._passing)
