@@ -58,6 +58,9 @@ class WriteLimit:
         """Writes of this size keep up with the load."""
         return max(PIECE_BYTES_MIN, self._mean_rate * (PIECE_MS + PIECE_SYNCS * self.sync_ms))
 
+    def bytes_per_s(self) -> float:
+        return 1000 * self.rate if self.rate < inf else 0
+
     def still_writing(self, took_ms: float, now_ms: int) -> None:
         late_ms = took_ms - STALL_SYNCS * self.sync_ms
         if late_ms >= STALL_MS and (late_ms >= ALWAYS_WARY_MS or self._is_wanted()):

@@ -31,12 +31,12 @@ def limited(*, quiet_bytes=100, has_resources=True):
 
 
 def test_steady_stalls_set_a_limit_below_what_was_written_between_them():
-    assert limited().limit.rate == write_limit.HOLD_SHARE * QUOTA
+    assert limited().limit.bytes_per_s() == write_limit.HOLD_SHARE * QUOTA * 1000
 
 
 @pytest.mark.parametrize("case", [{"quiet_bytes": 500_000}, {"has_resources": False}])
 def test_there_is_no_limit_without_a_quiet_shard_or_if_the_cpu_may_be_the_cause(case):
-    assert limited(**case).limit.rate == inf
+    assert limited(**case).limit.bytes_per_s() == 0
 
 
 def test_a_limit_that_does_not_prevent_stalls_is_mostly_off():
