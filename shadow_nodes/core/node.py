@@ -220,7 +220,7 @@ class NodeCore:
         """Handles the messages of a frame. Raises ProtocolError: close the link.
 
         A process's messages are handled in the order in which it sent them, also over several links: see
-        ``superseded``. No messages: a part of a large frame has come.
+        ``superseded``. Only the shaper lets some overtake. No messages: a part of a large frame has come.
         """
         if not self._links.heard(link, now):
             return

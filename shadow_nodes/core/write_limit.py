@@ -2,7 +2,7 @@
 
 Model: at its quota, a disk stalls *steadily*: three times in close succession, with the same throughput in between.
 That is its *ceiling*. The limit *holds* below it, and then *probes*: it rises quickly. Steady stalls in a probe confirm
-the ceiling. A probe without them ends the limit, and so do several stalls in a hold.
+the ceiling. A probe without them ends the limit, and so do steady or several long stalls in a hold.
 Invariant: the limit is never below HOLD_SHARE of a throughput that the disk has had without it.
 """
 
@@ -15,8 +15,8 @@ from shadowq.protocol.limits import KIB
 
 STALL_MS, STALL_SYNCS = 15, 3
 """A write is *slow* if it takes this long, plus so many syncs. It *stalls* unless its size explains that."""
-SYNC_DRIFT_MS, BEST_RATE_KEPT = 0.05, 0.99
-"""The quickest sync ages with each write, and the best rate with each tick."""
+SYNC_KEPT_MS, BEST_RATE_KEPT = 1_000, 0.99
+"""The quickest sync counts for one or two such periods. The best rate ages with each tick."""
 STALLED_SHARE, PROBED_STALLED_SHARE = 0.35, 0.1
 """Two stalls are close if the second has taken this share of the time since the first."""
 STEADY_SHARE = 0.8
@@ -44,7 +44,7 @@ class WriteLimit:
     """Rates are bytes per millisecond. ``sync_ms``: of the quickest writes."""
 
     def __init__(self, is_wanted: Callable[[], bool]) -> None:
-        self.rate = self.sync_ms = inf
+        self.rate = self.sync_ms = self._period_sync_ms = inf
         self.wary_until_ms = -inf
         """A write was slow, and a stall may follow until then."""
         self._is_wanted = is_wanted
@@ -69,7 +69,11 @@ class WriteLimit:
     def written(self, size_bytes: int, took_ms: float, now_ms: int) -> None:
         mean_rate = self._mean_rate * exp((self._written_ms - now_ms) / MEAN_MS)
         self._mean_rate = mean_rate + size_bytes / MEAN_MS
-        self._written_ms, self.sync_ms = now_ms, min(took_ms, self.sync_ms + SYNC_DRIFT_MS)
+        if now_ms // SYNC_KEPT_MS != self._written_ms // SYNC_KEPT_MS:
+            self.sync_ms, self._period_sync_ms = self._period_sync_ms, inf
+        if took_ms < self._period_sync_ms:
+            self.sync_ms, self._period_sync_ms = min(took_ms, self.sync_ms), took_ms
+        self._written_ms = now_ms
         self._bytes_since_stall += size_bytes
         self._best_rate = max(self._best_rate, size_bytes / max(1, took_ms))
         self.still_writing(took_ms, now_ms)
@@ -82,10 +86,11 @@ class WriteLimit:
             if steady_rate >= max(CEILING_MIN, STEADY_SHARE * mean_rate):
                 self._hold(max(steady_rate, mean_rate), HOLD_MS_FIRST, now_ms)
         elif self.rate < self._ceiling:
-            self._strikes += stall_ms >= STRIKE_MS and took_ms > size_bytes / self.rate  # or else it has kept up
-            if self._strikes > STRIKES_MAX:
+            lags = took_ms > size_bytes / self.rate
+            self._strikes += lags and stall_ms >= STRIKE_MS
+            if self._strikes > STRIKES_MAX or (lags and steady_rate):
                 self._end_as_needless(now_ms)
-        elif _are_alike(steady_rate, self._ceiling):
+        elif _are_alike(steady_rate, self._ceiling) and steady_rate < HOLD_SHARE * self.rate:
             self._rest_ms = 0 if self._hold_ms == HOLD_MS else self._rest_ms
             self._hold(max(self._ceiling, mean_rate), HOLD_MS, now_ms)
 
@@ -99,7 +104,7 @@ class WriteLimit:
 
     def _hold(self, ceiling: float, hold_ms: int, now_ms: int) -> None:
         self._ceiling, self._hold_ms, self._began_ms, self._strikes = ceiling, hold_ms, now_ms, 0
-        self.rate = HOLD_SHARE * ceiling
+        self.rate, self._stalled_rate = HOLD_SHARE * ceiling, 0
 
     def _end_as_needless(self, now_ms: int) -> None:
         if now_ms - self._rests_until_ms > REST_MS_MAX:

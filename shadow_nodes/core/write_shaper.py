@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from math import inf
 
 from shadow_nodes.core.pending_output import LinkId
-from shadow_nodes.core.write_limit import PIECE_SYNCS, STALL_SYNCS, WriteLimit
+from shadow_nodes.core.write_limit import PIECE_SYNCS, WriteLimit
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, MIB
 from shadowq.protocol.node_messages import Append, Ask, Confirm, Delegate, Inspect, Ping, Pulse, RememberAges, ToNode
@@ -109,13 +109,15 @@ class WriteShaper:
         self._held_of[one.link, one.shard].popleft()
         if not self._held_of[one.link, one.shard]:
             del self._held_of[one.link, one.shard]
-        self._charge(one.size_bytes, now_ms)
+        self._charge(one, now_ms)
         return one.message
 
-    def _charge(self, size_bytes: int, now_ms: int) -> None:
-        takes_ms = self.limit.use(size_bytes, now_ms)
+    def _charge(self, one: _Held, now_ms: int) -> None:
+        """The time in which entries have waited for a write is made up for."""
+        takes_ms = self.limit.use(one.size_bytes, now_ms)
         self._used_ms += takes_ms
-        begins_ms = max(self._free_ms, now_ms - BURST_MS - STALL_SYNCS * self.limit.sync_ms)
+        since_ms = min(one.since_ms, next(iter(self.held), one).since_ms)
+        begins_ms = max(self._free_ms, since_ms - BURST_MS)
         self._free_ms = min(begins_ms + takes_ms, now_ms + PAUSE_MS_MAX)
 
     def flush(self, link: LinkId, now_ms: int) -> list[ToNode]:
@@ -139,7 +141,7 @@ class WriteShaper:
             one = next(iter(self.held))
             due[one.link].append(self._let_go(one, now_ms))
             size_bytes += one.size_bytes
-            is_writing |= self.limit.rate == inf and size_bytes >= self.limit.piece_bytes
+            is_writing |= size_bytes >= self.limit.piece_bytes
         if size_bytes:
             self._released_ms = now_ms
         return due
@@ -148,7 +150,7 @@ class WriteShaper:
         rate = self.limit.rate
         self.limit.written(size_bytes, took_ms, now_ms)
         if self.limit.rate == inf:  # after a long write, what has waited gets one of its own
-            self._free_ms = now_ms + (took_ms >= LONG_WRITE_MS + PIECE_SYNCS * self.limit.sync_ms)
+            self._free_ms = now_ms + (1 if took_ms >= LONG_WRITE_MS + PIECE_SYNCS * self.limit.sync_ms else 0)
         elif self.limit.rate < rate:  # a hold begins, and the quota is overdrawn
             self._free_ms = max(self._free_ms, now_ms + min(took_ms, PAUSE_MS_MAX))
 

@@ -58,6 +58,18 @@ def test_an_uneven_disk_is_not_limited_to_less_than_a_link_carries(slow_share, s
     assert goodput(sends, 6, 20) > 0.8 * RATE / 50_000
 
 
+@pytest.mark.parametrize(("least_ms", "most_ms"), [(2, 35), (50, 50)])
+def test_a_disk_whose_syncs_become_slow_or_jittery_still_takes_a_modest_load(least_ms, most_ms):
+    world = LoadedWorld(Capacities())
+    _, sends = flood(world, 30_000, 20, 3e6)
+    world.run_until(3)
+    world.write = lambda node, written: node.timer(world.random.uniform(least_ms, most_ms) * MS, written)
+    world.run_until(24)
+    settled = [call for call in sends if call.began_s > 12]  # a window takes some probes to learn the new latency
+    assert {call.status for call in settled} == {"ok"}
+    assert percentile(settled, 0.5) < NORMAL_S + 3 * most_ms / 1000
+
+
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 7))])
 def test_holding_entries_breaks_no_promise_under_faults(monkeypatch, seed):
     """Other runs write too little for a limit."""
