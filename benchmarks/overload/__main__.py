@@ -47,6 +47,8 @@ def parse() -> argparse.Namespace:
     add("--seconds", type=positive, default=15.0, help="of a steady load or a flood (default: 15)")
     add("--clients", choices=REGIONS, help="the clients' region (default: the case's)")
     add("--queues", type=int, help="how many share the load (default: the case's)")
+    add("--consumers", type=int, default=0, help="of ShadowQ's loud queues (default: none)")
+    add("--consumers-in", choices=REGIONS, help="their region (default: the clients')")
     add("--body-bytes", type=int, help="default: the case's")
     add("--link-mbit", type=positive, default=100.0, help="Mbit/s of a scarce link (default: 100)")
     add("--disk-mb", type=positive, default=10.0, help="MB/s of a scarce disk (default: 10)")

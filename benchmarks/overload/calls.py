@@ -28,6 +28,7 @@ class Load:
 
     ``client``: its name in clients.py. ``site``: the region whose server it calls. ``batch``: messages per call.
     ``lead_s``: an open loop begins so long before the other loads, at negative moments.
+    To "consume" is to receive with a long poll, and to delete.
     """
 
     client: str
@@ -39,18 +40,19 @@ class Load:
     body_bytes: int = 512
     batch: int = 1
     lead_s: float = 0.0
-    operation: Literal["send", "receive", "attributes"] = "send"
+    operation: Literal["send", "receive", "consume", "attributes"] = "send"
     signer: Address | None = None
 
 
 class Call(NamedTuple):
-    """``reason``: the resource that a refusal names, or the error."""
+    """``reason``: the resource that a refusal names, or the error. ``deleted``: messages."""
 
     due_s: float
     began_s: float
     ended_s: float
     outcome: Outcome
     reason: str = ""
+    deleted: int = 0
 
     @property
     def seconds(self) -> float:

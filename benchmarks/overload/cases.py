@@ -15,9 +15,8 @@ from benchmarks.measuring import cpu_seconds
 from benchmarks.overload.calls import Load, due_between, latency_ms, normal_after_s, with_outcome
 from benchmarks.overload.cgroups import slow_cpu, slow_disk
 from benchmarks.overload.generator import offer
-from benchmarks.overload.testbed import HOME, Measurement, Testbed, call_each_queue
+from benchmarks.overload.testbed import BATCH, HOME, Measurement, Testbed, call_each_queue
 
-BATCH = 10
 BURST_ARRIVES_S = 0.1
 BURST_DRAINS_S = 3.0
 DARK_WARM_S = 18.0

@@ -32,6 +32,7 @@ NATS_TIMEOUT_S = 3600
 _RESOURCE = re.compile(r"Overloaded: (.+?) is saturated")
 
 MakeCall = Callable[[str], Awaitable[object]]
+"""A consumer's call returns how many messages it has deleted."""
 
 
 class Refused(Exception):
@@ -60,9 +61,11 @@ def _raise_if_throttled(error: Exception) -> None:
 async def _sqs(load: Load) -> MakeCall:
     client, body = SqsClient(endpoint(load.site), IN_FLIGHT_MAX, signer=load.signer), _body(load)
 
-    async def call(queue: str) -> None:
+    async def call(queue: str) -> int:
         url = queue_url(load.site, queue)
         try:
+            if load.operation == "consume":
+                return await SqsCaller(client, url).take(load.batch)
             if load.operation == "send":
                 await SqsCaller(client, url).send(load.batch, body)
             elif load.operation == "receive":
@@ -73,6 +76,7 @@ async def _sqs(load: Load) -> MakeCall:
         except CallError as error:
             _raise_if_throttled(error)
             raise
+        return 0
 
     return call
 

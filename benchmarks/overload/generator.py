@@ -106,14 +106,15 @@ class Generator:
         began_s, place = self._now_s(), len(self._calls)
         self._calls.append(Call(due_s, began_s, self._load.seconds + ANSWER_S_MAX, "failed", "no answer"))
         outcome: Outcome
+        deleted = 0
         try:
-            await self._make_call(next(self._queues))
-            outcome, reason = "ok", ""
+            result = await self._make_call(next(self._queues))
+            outcome, reason, deleted = "ok", "", result if isinstance(result, int) else 0
         except Refused as refusal:
             outcome, reason = "refused", str(refusal)
         except Exception as error:
             outcome, reason = "failed", repr(error)[:REASON_CHARACTERS_MAX]
-        self._calls[place] = Call(due_s, began_s, self._now_s(), outcome, reason)
+        self._calls[place] = Call(due_s, began_s, self._now_s(), outcome, reason, deleted)
         return outcome
 
     def _now_s(self) -> float:

@@ -57,9 +57,12 @@ def row_of(case: str, system: str, times: float | None, measured: Measurement) -
 
 
 def _remarks(measured: Measurement) -> Iterator[str]:
-    calls = measured.loud + measured.quiet
+    calls = measured.loud + measured.quiet + measured.consumed
     if measured.remark:
         yield measured.remark
+    if measured.consumed:
+        deleted, sent = sum(call.deleted for call in measured.consumed), len(with_outcome(measured.loud, "ok"))
+        yield f"consumers deleted {deleted:,} of {sent * measured.load.batch:,} messages"
     for outcome in ("refused", "failed"):
         for reason, count in Counter(call.reason for call in with_outcome(calls, outcome)).most_common(REASONS_MAX):
             yield f"{count:,} {outcome}: {reason}"

@@ -24,6 +24,7 @@ HOME = "b"
 """40 ms from both other regions."""
 QUIET_QUEUE = "quiet"
 QUIET_PER_S = 20
+BATCH = 10
 PROBE_SHARE = 0.4
 """Of ``Settings.seconds``: how long the normal latency is measured, and the peak."""
 SETTLE_S = 1.0
@@ -43,6 +44,8 @@ class Settings:
     body_bytes: int | None
     batch: int
     signed: bool
+    consumers: int
+    consumers_in: str | None
 
 
 class Counts(NamedTuple):
@@ -64,6 +67,7 @@ class Measurement:
     loud: list[Call]
     quiet: list[Call]
     normal: list[Call]
+    consumed: list[Call]
     capacity_per_s: float = math.nan
     unacknowledged_stored: float = math.nan
     unplanned_takeovers: float = math.nan
@@ -103,7 +107,8 @@ class Testbed:
 
         def goodput(count: int, seconds: float) -> float:
             probe = replace(load, callers=count, seconds=seconds)
-            return goodput_per_s(offer(self.network, [probe, _quiet_beside(probe)])[0], seconds)
+            loads = [probe, _quiet_beside(probe), *self._consumers_of(probe)]
+            return goodput_per_s(offer(self.network, loads)[0], seconds)
 
         peak = goodput(max(callers, key=lambda count: goodput(count, self.probe_s / 2)), self.probe_s)
         if not peak:
@@ -114,18 +119,25 @@ class Testbed:
         """The quiet queue alone, and then beside the load. ``lasts_s``: if the load's effect outlasts its arrivals."""
         quiet = replace(_quiet_beside(load), seconds=lasts_s or load.seconds, lead_s=self.probe_s)
         before = self._counts(load)
-        loud, calls = offer(self.network, [load, quiet], meanwhile)
+        loud, calls, *consumers = offer(self.network, [load, quiet, *self._consumers_of(load)], meanwhile)
         self.processes.check()
         alone = [call for call in due_between(calls, (RAMP_SHARE - 1) * self.probe_s) if call.ended_s < 0]
-        measured = Measurement(load, loud, [call for call in calls if call.ended_s >= 0], alone)
+        consumed = consumers[0] if consumers else []
+        measured = Measurement(load, loud, [call for call in calls if call.ended_s >= 0], alone, consumed)
         if before and (after := self._counts(load)):
             acknowledged = len(with_outcome(loud, "ok")) * load.batch if load.operation == "send" else 0
-            measured.unacknowledged_stored = after.stored - before.stored - acknowledged
+            deleted = sum(call.deleted for call in consumed)
+            measured.unacknowledged_stored = after.stored + deleted - before.stored - acknowledged
             measured.promotions = after.promotions - before.promotions
             measured.unplanned_takeovers = after.takeovers - before.takeovers - measured.promotions
             managers = (self.processes.pid(region, "manager") for region in REGIONS)
             measured.manager_peak_bytes = max(map(peak_resident_bytes, managers))
         return measured
+
+    def _consumers_of(self, load: Load) -> list[Load]:
+        count, site = self.settings.consumers, self.settings.consumers_in or load.site
+        consumers = replace(load, client="sqs", site=site, per_s=0, callers=count, batch=BATCH, operation="consume")
+        return [consumers] if count > 0 and isinstance(self.cluster, ShadowQ) else []
 
     def _counts(self, load: Load) -> Counts | None:
         """Once they stand still: a send that failed may be stored later. None for other systems."""
