@@ -6,6 +6,7 @@
 the other does the work: first with one call in flight, then with 64. So other load on the machine affects both alike.
 The results are the medians of all rounds, and of the ratios within a round. ``--work``: cycles, or only
 sends: single, in batches of ten, or of 64 KB.
+Two clusters of the same commit can differ by 5 % in all rounds. For smaller differences, use ``--pairs 6`` or more.
 With ``--trace-percent``, this checkout runs with tracing on, and without a limit on traces.
 """
 
@@ -38,6 +39,9 @@ SINGLE_SHARE = 4
 BODY = "x" * 512
 LARGE_BODY = "x" * 64_000
 ENTRIES = [{"Id": str(number), "MessageBody": BODY} for number in range(10)]
+
+Samples = dict[tuple[str, int, str], list[float]]
+"""By what is measured, the calls in flight, and the cluster."""
 
 
 class TreeCommands(Commands):
@@ -90,21 +94,18 @@ async def prepare(client: SqsClient, region: str, work: str, queues: int) -> Cal
 
 
 async def run(
-    commit: str,
+    commands: dict[str, Commands],
     work: str,
     rounds: int,
     calls: int,
     folder: Path,
     *,
-    now: Commands,
     in_flight: Sequence[int],
     queues: int,
     distances: Distances | None = None,
-) -> str:
-    """Returns the table of results."""
-    unpack(commit, folder / "tree")
-    commands = {"before": TreeCommands(folder / "tree"), "now": now}
-    spent: dict[tuple[str, int, str], list[float]] = {}
+) -> Samples:
+    """One pair of clusters, with a sample for each round."""
+    spent: Samples = {}
     async with AsyncExitStack() as stack:
         measured: dict[str, tuple[LocalCluster, Callable[[], Awaitable[None]]]] = {}
         for name, command in commands.items():
@@ -126,6 +127,14 @@ async def run(
                         for kind in after:
                             each_us = (after[kind] - before[kind]) / count * 1e6
                             spent.setdefault((kind, callers, name), []).append(each_us)
+    return spent
+
+
+def report(work: str, in_flight: Sequence[int], pairs: list[Samples]) -> str:
+    """With several pairs, each gives one sample."""
+    spent = pairs[0]
+    if len(pairs) > 1:
+        spent = {key: [statistics.fmean(pair[key]) for pair in pairs] for key in spent}
     rows = []
     for kind in ("manager", "node", "server", "rate"):
         for callers in in_flight:
@@ -158,6 +167,7 @@ def main() -> None:
     parser.add_argument("commit", nargs="?", default=last, help="the full hash (default: the last release)")
     parser.add_argument("--work", choices=WORKS, default="cycles")
     parser.add_argument("--rounds", type=int, default=40)
+    parser.add_argument("--pairs", type=int, default=1, help="of new clusters, one after the other (default: 1)")
     parser.add_argument("--calls", type=int, default=256, help="per round, with 64 in flight")
     parser.add_argument("--in-flight", type=int, nargs="+", default=IN_FLIGHT, metavar="CALLS", help="default: 1 64")
     parser.add_argument("--queues", type=int, default=1, help="calls go to them in turn (default: 1)")
@@ -168,10 +178,16 @@ def main() -> None:
         now = Commands()
         if options.trace_percent is not None:
             now = Commands([f"--trace-percent={options.trace_percent}", "--traces-per-second=0"], receiver.url)
-        what = options.commit, options.work, options.rounds, options.calls
+        unpack(options.commit, tree := Path(folder, "tree"))
+        commands, pairs = {"before": TreeCommands(tree), "now": now}, []
+        what = options.work, options.rounds, options.calls
         distances = Distances(options.round_trip_ms) if options.round_trip_ms else None
         how = {"in_flight": options.in_flight, "queues": options.queues, "distances": distances}
-        print(uvloop.run(run(*what, Path(folder), now=now, **how)))
+        for _ in range(max(1, options.pairs)):
+            with tempfile.TemporaryDirectory(dir=folder) as data:
+                pairs.append(uvloop.run(run(commands, *what, Path(data), **how)))
+            commands = dict(reversed(commands.items()))
+        print(report(options.work, options.in_flight, pairs))
 
 
 if __name__ == "__main__":
