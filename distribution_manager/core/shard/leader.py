@@ -28,6 +28,7 @@ from distribution_manager.core.events import (
 from distribution_manager.core.failover.succession import holder_of
 from distribution_manager.core.limits import (
     CLOCK_DOUBT_TIMEOUT_MS,
+    COMMIT_NOTICE_MS,
     HANDOFF_PAUSE_MS,
     OUTBOX_MESSAGES_MAX,
     PROMOTE_AFTER_MS,
@@ -574,20 +575,26 @@ class Leader:
             if self._watchers:
                 self._attend_watchers(self._watchers)
         waits = not self.serving or self._waits_for_results()
-        replication.stream(wants_results=waits or self._needs_summary())
+        replication.stream(wants_results=waits or self._needs_summary(is_streaming=True))
         if waits:
             replication.send_commit(replication.acting)
         if waits or self._sequencer.waiting or sets_alarm:
             self._set_alarm()
         return self.serving and self._read_index.wanted
 
-    def _needs_summary(self) -> bool:
-        """The effect of plain sends is known without one. After the last commit, its notice sees to one."""
+    def _needs_summary(self, *, is_streaming: bool = False) -> bool:
+        """The effect of plain sends is known without one. After the last commit, its notice sees to one.
+
+        ``is_streaming``: another commit will follow. A receive's result brings a summary, and a delete's can wait.
+        """
         sequencer, summary = self._sequencer, self._receives.summary
-        if summary is None or summary.seq < sequencer.only_sends_after or summary.layout or sequencer.early_acks:
+        if summary is None or summary.seq < sequencer.only_messages_after or summary.layout or sequencer.early_acks:
             return True
+        age_ms = self._env.now.monotonic_ms - self._summarized_ms
+        if summary.seq < sequencer.only_sends_after:
+            return not is_streaming or age_ms >= COMMIT_NOTICE_MS
         has_grown = self._receives.estimate - summary.ready >= SUMMARY_MESSAGES_MIN
-        return self._env.now.monotonic_ms - self._summarized_ms >= (SUMMARY_AGE_MS if has_grown else SUMMARY_AGE_MS_MAX)
+        return age_ms >= (SUMMARY_AGE_MS if has_grown else SUMMARY_AGE_MS_MAX)
 
     def send_commit_notice(self) -> None:
         """A summary costs more than the send before it. So while many shards are busy, it waits until it is needed."""

@@ -82,6 +82,8 @@ class Sequencer:
         """Until then, another manager is expected to take the shard over."""
         self.only_sends_after = 0
         """Entries after this one have nothing but sends without options."""
+        self.only_messages_after = 0
+        """Entries after this one only send, receive and delete messages."""
         self._env = env
         self.internal: list[Command] = []
         """The owner's own commands for the next entry."""
@@ -238,6 +240,8 @@ class Sequencer:
                 self.fences.note(command, self._time_ms)
             if type(command) is not Send or request.needs_result:
                 self.only_sends_after = seq
+                if type(command) is not Receive and type(command) is not Delete:
+                    self.only_messages_after = seq
             caller = self._callers.number(request.key, request.region, seq, origin)
             operations.append(Operation(index, request.counter, command, caller, origin.number, origin.bundled))
             commands.append(command)
@@ -248,7 +252,7 @@ class Sequencer:
             operations += (Operation(index, *one) for one in enumerate(self.internal, self._internal_counter + 1))
             self._internal_counter += len(self.internal)
             commands += self.internal
-            self.internal, self.only_sends_after = [], seq
+            self.internal, self.only_sends_after, self.only_messages_after = [], seq, seq
         entry = Entry(
             replication.token.epoch,
             seq,

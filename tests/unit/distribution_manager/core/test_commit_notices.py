@@ -12,7 +12,7 @@ from distribution_manager.core.limits import (
     TIMERS_PER_TURN_MAX,
 )
 from distribution_manager.core.timers import Timers
-from shadowq.protocol.commands import Content, Purge, Receive, Send
+from shadowq.protocol.commands import Content, Delete, Purge, Receive, Send
 from shadowq.protocol.node_messages import Applied
 from tests.cluster.cluster import SHARD
 from tests.cluster.virtual_cluster import World
@@ -117,6 +117,27 @@ def test_a_receive_finds_the_messages_that_no_summary_has_counted():
         world.ask(SEND)
     assert leader.summary.ready == 0
     assert len(world.ask(Receive(10), within_ms=50)[1].messages) == 5
+
+
+def test_a_cycle_brings_one_summary_and_the_last_delete_another():
+    world, leader = serving()
+    for _ in range(10):
+        world.ask(SEND)
+        _, batch = world.ask(Receive(10))[:2]
+        world.ask(Delete([(one.key, one.delivery) for one in batch.messages]))
+    assert sum(isinstance(message, Applied) for *_, message in world.sent) <= 11
+    world.run(COMMIT_NOTICE_MS + LATE_MS)
+    assert leader.summary.held == 0
+
+
+def test_a_stream_of_sends_does_not_hide_a_delete_for_long():
+    world, leader = serving()
+    (message,) = world.ask(Receive(10))[1].messages
+    world.ask(Delete([(message.key, message.delivery)]))
+    for _ in range(COMMIT_NOTICE_MS // 50 + 2):
+        world.submit(SEND)
+        world.run(50)
+    assert leader.summary.in_flight == 0
 
 
 def test_any_other_command_brings_a_summary_with_the_next_entry():
