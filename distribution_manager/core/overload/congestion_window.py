@@ -30,7 +30,8 @@ ANSWER_WAIT_SHARE = 0.73
 The slack covers this share of a large operation, and the target delay the rest."""
 ANSWER_WAIT_MS_MAX = 20
 ROUNDS_PER_OPERATION = 3
-BURST_MS = 5
+BURST_MS, LONG_BURST_MS = 5, 30
+"""So much of a paced rate leaves at once. Each burst becomes a log entry, so long ones take less CPU time."""
 PACING_GAIN = 1.03
 PACING_LATENCIES_MAX = 1.2
 RAMP_GAIN = 0.8
@@ -125,8 +126,8 @@ class CongestionWindow:
         self._unprobed_ms = 0.0
         """The mean latency before the last probe."""
 
-    def acknowledged(self, cost: int, sent_ms: int, now_ms: int, is_limiting: bool, is_harmless: bool = False) -> None:
-        """``is_harmless``: nobody minds this operation's delay."""
+    def acknowledged(self, cost: int, sent_ms: int, now_ms: int, is_limiting: bool, harmless_ms: int = 0) -> None:
+        """``harmless_ms``: a latency that nobody minds, whatever the base is."""
         latency_ms = now_ms - sent_ms or 1
         self._bytes += cost
         self._byte_ms += cost * latency_ms
@@ -141,14 +142,10 @@ class CongestionWindow:
         elif self._probed:
             self._learn_base()
         may_grow = is_limiting and sent_ms >= self._refilled_ms
-        if is_harmless and latency_ms > self.base_ms + DELAY_MS:
-            self._late_since = None
-            if may_grow:
-                self.size = min(self._size_max(now_ms), self.size + GROW_GAIN * cost)
-        elif (may_grow or latency_ms > self.base_ms + DELAY_MS or self._late_since) and sent_ms >= self._cut_ms:
-            self._resize(cost, latency_ms, now_ms, may_grow)
+        if (may_grow or latency_ms > self.base_ms + DELAY_MS or self._late_since) and sent_ms >= self._cut_ms:
+            self._resize(cost, latency_ms, max(harmless_ms, self._target_ms()), now_ms, may_grow)
         if now_ms >= self._next_probe_ms:
-            self._probe_if_queued(cost, now_ms, is_limiting, is_harmless)
+            self._probe_if_queued(cost, now_ms, is_limiting, harmless_ms)
         self.limit = self._probe_limit if now_ms < self._probe_end_ms else self.size
 
     def _target_ms(self) -> float:
@@ -159,9 +156,8 @@ class CongestionWindow:
             excused_ms += min(self.answer_wait_ms, ANSWER_WAIT_MS_MAX)
         return self.base_ms + max(DELAY_MS, DELAY_SHARE * (usual_ms - self.to_owner_ms)) + excused_ms
 
-    def _resize(self, cost: int, latency_ms: int, now_ms: int, is_limiting: bool) -> None:
+    def _resize(self, cost: int, latency_ms: int, target_ms: float, now_ms: int, is_limiting: bool) -> None:
         """The slack lets small windows catch up with large ones. It also has a large message's transfer on each hop."""
-        target_ms = self._target_ms()
         self._latency_ms += min(1, cost / self.size) * (min(latency_ms, 2 * target_ms) - self._latency_ms)
         self._usual_cost += min(1, 2 * cost / self.size) * (cost - self._usual_cost)
         if is_usual := 2 * cost >= self._usual_cost:  # smaller ones are quicker, however full the path is
@@ -218,7 +214,7 @@ class CongestionWindow:
     def _least_limit(self) -> float:
         return self._hops * min(max(HOP_BYTES_MIN, 2 * self._usual_cost), 3 * self._usual_cost)
 
-    def _probe_if_queued(self, cost: int, now_ms: int, is_limiting: bool, is_harmless: bool) -> None:
+    def _probe_if_queued(self, cost: int, now_ms: int, is_limiting: bool, harmless_ms: int) -> None:
         self._next_probe_ms = now_ms + PROBE_INTERVAL_MS - (self._unix_ms() + DELAY_MS) % PROBE_INTERVAL_MS + DELAY_MS
         mean_ms = self._byte_ms / self._bytes
         if now_ms < max(self._refilled_ms, self.ramped_ms) + 2 * mean_ms:  # distant and growing paths skip probes
@@ -236,7 +232,7 @@ class CongestionWindow:
             self._ramp_gain, self._needed_size = RAMP_GAIN_MIN, self.size
         elif (1 + RAMP_GAIN) * self.size < self._needed_size:
             self._ramp_gain = RAMP_GAIN
-        if not (self._ramps_up or is_harmless):
+        if not self._ramps_up and least_ms > harmless_ms:
             self._probe_ms, self._probe_end_ms = now_ms, now_ms + max(mean_ms, PROBE_MS_MIN)
             self._refilled_ms = self._probe_end_ms + mean_ms * (1.5 if self._is_probed else 0.5)
             share = min(max(PROBE_MARGIN * least_ms / mean_ms, PROBE_SHARE_MIN), PROBE_SHARE_MAX)
@@ -258,7 +254,7 @@ class CongestionWindow:
         self._ramps_up = self._unprobed_ms - probed_ms < DELAY_MS / 2
         self._probed, self._is_probed = [], True
 
-    def pace(self, cost: int, now_ms: int) -> None:
+    def pace(self, cost: int, now_ms: int, burst_ms: int = BURST_MS) -> None:
         """Spreads a window over a round trip. In one piece, it would keep only one stage of the path busy at a time."""
         if self._ramps_up:
             trip_ms = self._latency_ms / (1 + self._ramp_gain)
@@ -266,7 +262,7 @@ class CongestionWindow:
             halfway_ms = (self._full_ms + self._last_ms) / 2
             trip_ms = min(halfway_ms, PACING_LATENCIES_MAX * min(self._full_ms, self._latency_ms)) / PACING_GAIN
         pause_ms = min(1, cost / self.limit) * trip_ms
-        self.next_send_ms = max(self.next_send_ms, now_ms - BURST_MS - 2 * self.round_ms) + pause_ms
+        self.next_send_ms = max(self.next_send_ms, now_ms - burst_ms - 2 * self.round_ms) + pause_ms
 
     def forget_base(self) -> None:
         """A replica has fallen silent, so the quorum may be farther away. That delay is no queue."""

@@ -18,7 +18,7 @@ from distribution_manager.core.cluster.manager_messages import Origin, Verdict
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import ADMISSION_WAIT_MS, ADMISSION_WAIT_MS_MAX
 from distribution_manager.core.overload.bottleneck import answer_wait_ms, bottleneck_of
-from distribution_manager.core.overload.congestion_window import BURST_MS, CongestionWindow
+from distribution_manager.core.overload.congestion_window import BURST_MS, LONG_BURST_MS, CongestionWindow
 from distribution_manager.core.overload.fair_queue import RECEIVES, SENDS, STANDSTILL_MS, FairQueue, FlowId, Waiter
 from distribution_manager.core.overload.load_shedding import LoadShedding
 from distribution_manager.core.overload.operation_costs import OPERATION_BYTES, ReceiveSizes, priority_of
@@ -32,8 +32,8 @@ RESERVE_BYTES = 16 * KIB
 """Beyond a full window, for the flows that have nothing waiting."""
 LARGE_RESULT_BYTES = 2 * KIB
 CONGESTED_MS = 50
-HARMLESS_MS = 120
-"""Without quiet clients, operations that take no longer, with their wait, are no reason to hold others back.
+HARMLESS_MS, HARMLESS_WAIT_MS = 120, 500
+"""Without quiet clients, a window may aim at this latency while operations wait no longer for it: that is no overload.
 Only an owner knows all clients of its shards."""
 CORE_WAIT_SHARE = 0.12
 """A manager that is runnable but not running for this share of the time lacks cores."""
@@ -287,9 +287,9 @@ class FlowControl:
             path.passed_ms, path.window.round_ms = request.sent_ms, self._shedding.round_ms
             if request.cost > RESERVE_BYTES:
                 path.large_used_ms, path.large_passed_ms = now_ms, request.sent_ms
-            is_prompt = now_ms - request.arrived.monotonic_ms <= HARMLESS_MS
-            is_harmless = is_prompt and path.is_own and not self._shedding.isolates()
-            path.window.acknowledged(request.cost, request.sent_ms, now_ms, bool(path.queue.flows), is_harmless)
+            is_prompt = request.queued_ms <= HARMLESS_WAIT_MS
+            harmless_ms = HARMLESS_MS if is_prompt and path.is_own and not self._shedding.isolates() else 0
+            path.window.acknowledged(request.cost, request.sent_ms, now_ms, bool(path.queue.flows), harmless_ms)
             if path.window.ramped_ms == now_ms:
                 path.queue.expect_more(now_ms)
         if self._stuck:
@@ -316,9 +316,10 @@ class FlowControl:
         """Dispatches what fits into the windows now."""
         paths, self.opened, now_ms = self.opened, {}, self._env.now.monotonic_ms
         for path in paths:
+            burst_ms = LONG_BURST_MS if path.is_own and not self._shedding.isolates() else BURST_MS
             while path.queue.flows and path.window.flight < path.window.limit:
                 if path.window.next_send_ms > now_ms and path.window.flight:
-                    self._resume_later(path)
+                    self._resume_later(path, burst_ms)
                     break
                 request = path.queue.pop(now_ms).item
                 request.queued_ms = request.excused_ms
@@ -336,17 +337,17 @@ class FlowControl:
                     if type(request.command) is Receive:
                         request.cost = self.receive_sizes.cost_of(shard, request.command)
                     path.window.flight += request.cost
-                    path.window.pace(request.cost, now_ms)
+                    path.window.pace(request.cost, now_ms, burst_ms)
                     request.of_window, request.sent_ms = request.cost, now_ms
                     self._dispatch(request)
 
-    def _resume_later(self, path: Path) -> None:
+    def _resume_later(self, path: Path, burst_ms: int) -> None:
         def reopen() -> None:
             path.has_alarm, self.opened[path] = False, None
 
         if not path.has_alarm:
             path.has_alarm = True
-            self._env.timers.at(int(path.window.next_send_ms) + BURST_MS // 2, reopen)
+            self._env.timers.at(int(path.window.next_send_ms) + burst_ms // 2, reopen)
 
     # --- time ------------------------------------------------------------------------------------------------------
 

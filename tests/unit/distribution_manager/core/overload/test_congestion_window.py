@@ -42,5 +42,12 @@ def test_two_operations_stay_in_flight_and_the_cut_ends():
 def test_two_stalls_with_harmless_operations_between_them_are_no_queue():
     window = full_window(KIB)
     for sent_ms, latency_ms in (100, 300), (500, 80), (900, 300):
-        window.acknowledged(KIB, sent_ms, sent_ms + latency_ms, is_limiting=False, is_harmless=latency_ms < 100)
+        window.acknowledged(KIB, sent_ms, sent_ms + latency_ms, is_limiting=False, harmless_ms=100)
     assert window.size > 5.9 * MIB
+
+
+def test_a_latency_just_above_the_harmless_one_neither_cuts_the_window_nor_begins_a_probe():
+    window = full_window(64 * KIB)
+    for sent_ms in range(100, 5_000, 20):
+        window.acknowledged(64 * KIB, sent_ms, sent_ms + (130 if sent_ms % 500 else 110), True, harmless_ms=120)
+        assert window.limit > 5 * MIB
