@@ -39,7 +39,8 @@ SLOW_SHARE = 1 / 8
 """Of ROUND_COST, while the loop is falling behind."""
 TURN_COST = 64 * CONNECTION_COST
 """For this much work, one newcomer gets a turn in a full flow."""
-SHED_PER_ROUND_MAX = 16
+SHED_SHARE = 1 / 8
+"""Of ROUND_COST, in each round, to refuse calls that already wait."""
 SHORT_ROUND_MS = 4
 SHARE_MIN, SHARE_MAX = 0.5, 2.0
 """Each round makes log entries, and one of those takes as much CPU time as several calls."""
@@ -198,8 +199,9 @@ class CpuScheduler:
 
     def shed(self, now_ms: int) -> None:
         self.newcomers.forget(now_ms)
-        shed = self.queue.shed(now_ms, SHED_PER_ROUND_MAX)
-        self._sheds_more = len(shed) == SHED_PER_ROUND_MAX
+        calls_max = SHED_SHARE * ROUND_COST / CALL_COST
+        shed = self.queue.shed(now_ms, calls_max)
+        self._sheds_more = len(shed) >= calls_max
         for waiter in shed:
             self._release(waiter)
         for waiter in shed:

@@ -8,7 +8,7 @@ The virtual time is approximate.
 
 from __future__ import annotations
 
-from collections import OrderedDict, deque
+from collections import Counter, OrderedDict, deque
 from heapq import heappop, heappush
 from math import inf
 from typing import Generic, TypeVar
@@ -79,6 +79,8 @@ class FairQueue(Generic[T]):
         self._number = 0
         self._keys: dict[str, tuple[int, float]] = {}
         """The number of each key's flows, and the sum of their priorities' weights."""
+        self._lasting = Counter[str]()
+        """How many of each key's flows had a backlog in the last sample. Others, such as deletes, come and go."""
         self._weight = 0.0
         self._sampled_ms = 0
         self._served = self._served_per_weight = 0.0
@@ -158,6 +160,7 @@ class FairQueue(Generic[T]):
     def _sample(self, now_ms: int) -> None:
         samples = self._samples
         samples.append((self._served, self._served_per_weight, min(now_ms - self._sampled_ms, SAMPLE_MS_MAX)))
+        self._lasting = Counter(flow.id[0] for flow in self.flows.values() if flow.oldest_ms <= self._sampled_ms)
         self._sampled_ms, self._served, self._served_per_weight = now_ms, 0.0, 0.0
         *earlier, latest = (served / passed_ms for served, _, passed_ms in samples)
         if self._rate or (len(samples) >= SAMPLES_MIN and latest <= RAMP_UP * max(earlier)):
@@ -191,7 +194,7 @@ class FairQueue(Generic[T]):
         if not self._rate or self._absorbs_burst(wait_ms, now_ms):
             return False
         (key, _, priority), flow = flow_id, self.flows.get(flow_id)
-        flows_of_key = self._keys.get(key, (0, 0))[0] + (flow is None)
+        flows_of_key = max(1, self._lasting[key] + (flow is None))
         cost += 0 if flow is None else flow.cost
         return cost * flows_of_key / WEIGHTS[priority] > wait_ms * self._rate_per_weight
 
