@@ -15,6 +15,8 @@ from shadowq.protocol.commands import ChangeVisibility, Delete, Receive, Report,
 AVOIDED_MS = 2_000
 """A node that has not delivered in time gets no receives for so long."""
 DELIVERY_MS_MIN, DELIVERY_MS_MAX, DELIVERY_BYTES_PER_MS = 50, 1_000, 128
+HUGE_DELIVERY_BYTES_PER_MS = 2_048
+"""A result that takes longer than DELIVERY_MS_MAX at this rate gets that time."""
 _DELEGATED = (Send, Receive, Delete, ChangeVisibility, Report)
 
 
@@ -44,6 +46,7 @@ def delivery_timeout_ms(reply: Reply) -> int:
     It is mostly late because its link is congested, and a repetition sends the bodies over that link again.
     """
     timeout_ms = min(reply.result_bytes // DELIVERY_BYTES_PER_MS, DELIVERY_MS_MAX)
+    timeout_ms = max(timeout_ms, reply.result_bytes // HUGE_DELIVERY_BYTES_PER_MS)
     if reply.usable_ms is not None:
         timeout_ms = min(timeout_ms, reply.usable_ms // 4)
     return max(DELIVERY_MS_MIN, timeout_ms)

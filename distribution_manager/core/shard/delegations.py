@@ -33,7 +33,7 @@ class Delegations:
 
     def add_late(self, seq: int, request: Request, env: Environment, replication: Replication) -> None:
         """The entry is committed, and the result is known. Sets ``is_delegated`` if the replica is to deliver it."""
-        if request.result_bytes >= LATE_RESULT_BYTES_MIN and _is_close(request.nearby, replication):
+        if request.result_bytes >= LATE_RESULT_BYTES_MIN and _is_close(request, replication):
             request.is_delegated = True
             insort(self.waiting.setdefault(request.nearby, deque()), (seq, request), key=itemgetter(0))
             self.send(env, replication)
@@ -63,5 +63,7 @@ class Delegations:
                 del self.waiting[node]
 
 
-def _is_close(node: str, replication: Replication) -> bool:
-    return replication.committed_with(node) > 0 and replication.unsent_bytes(node) <= LAG_BYTES_MAX
+def _is_close(request: Request, replication: Replication) -> bool:
+    """The result would have to cross the same link as the entries that the replica lacks."""
+    node, lag_bytes_max = request.nearby, LAG_BYTES_MAX + request.result_bytes
+    return replication.committed_with(node) > 0 and replication.unsent_bytes(node) <= lag_bytes_max

@@ -117,10 +117,8 @@ class Results:
                 continue
             for index, request in item.requests:
                 result = results.get((item.seq, index))
-                may_delegate = request.nearby and not request.is_delegated and item.seq not in with_dead_letters
-                if may_delegate and type(result) is Batch and not has_stand_in(result):
-                    request.result_bytes = _bytes_of(result)
-                    self._delegations.add_late(item.seq, request, self._env, self._replication)
+                if request.nearby and item.seq not in with_dead_letters:
+                    self._delegate_late(item.seq, request, result)
                 if item.seq in with_dead_letters and not (isinstance(result, Batch) and has_stand_in(result)):
                     request.is_delegated = False  # the nearby replica leaves these answers to us
                 if dead_letters and (item.seq, index) in dead_letters:
@@ -147,7 +145,10 @@ class Results:
             for index, request in item.requests:
                 if (request.session, request.counter) in done:
                     progressed = True
-                    self._finish(request, done[request.session, request.counter], message.summary)
+                    result = done[request.session, request.counter]
+                    if request.nearby and not request.finished:
+                        self._delegate_late(item.seq, request, result)
+                    self._finish(request, result, message.summary)
                 elif not request.finished:
                     kept.append((index, request))
             if kept:
@@ -163,6 +164,11 @@ class Results:
         del self._count_requests[: len(counted)]
         for request in counted:
             request.finish(Verdict.DONE, summary=summary)
+
+    def _delegate_late(self, seq: int, request: Request, result: Result | None) -> None:
+        if not request.is_delegated and type(result) is Batch and not has_stand_in(result):
+            request.result_bytes = _bytes_of(result)
+            self._delegations.add_late(seq, request, self._env, self._replication)
 
     def _finish(self, request: Request, result: Result | None, summary: Summary) -> None:
         """An Accept gets the summary, too: its seq is the cause of the Settle that follows."""
