@@ -12,6 +12,7 @@ from multiprocessing import get_context
 from pathlib import Path
 
 from tests.simulation.gray.world import gray_world
+from tests.simulation.overload.drain import DrainWorld
 from tests.simulation.overload.peak import PeakWorld
 from tests.simulation.plan import make_plan
 from tests.simulation.world import Report, World
@@ -22,7 +23,7 @@ YOUNG_OBJECTS_MAX = 200_000
 
 
 def _world(seed: int, profile: str, tracing: bool) -> World:
-    special = {"overload": PeakWorld, "gray": gray_world}.get(profile)
+    special = {"overload": PeakWorld, "drain": DrainWorld, "gray": gray_world}.get(profile)
     return special(seed, tracing) if special else World(make_plan(seed, profile), tracing)
 
 

@@ -13,6 +13,7 @@ from distribution_manager.core.routing import router
 from shadowq.protocol.commands import Content, Receive, Send
 from tests.cluster.loop import MS
 from tests.simulation.overload.costs import Capacities
+from tests.simulation.overload.drain import DrainWorld
 from tests.simulation.overload.peak import PeakWorld
 from tests.simulation.overload.world import LoadedWorld, goodput, percentile
 
@@ -178,6 +179,13 @@ def test_waiting_long_polls_do_not_flood_a_link_that_replication_fills():
     world.run_until(16)
     assert "failed" not in statuses(sends, receives)
     assert percentile(quiet, 0.99) < 1.5
+
+
+def test_huge_results_wait_for_a_lagging_nearby_replica_and_leave_it_its_link():
+    world = DrainWorld(268175)
+    world.run()
+    assert world.figures["consumers' failed calls"][0] == 0
+    assert world.figures["goodput"][0] > 0.9
 
 
 def test_a_backlog_drains_from_the_nearby_shadow_faster_than_a_link_could_carry_it():

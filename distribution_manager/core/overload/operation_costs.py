@@ -32,6 +32,9 @@ from shadowq.protocol.limits import MESSAGE_WEIGHT_BYTES
 OPERATION_BYTES = 256
 """For its ids, and for the work that does not depend on its size."""
 SIZE_SMOOTHING = 0.25
+NEARBY_RESULT_SHARE = 1 / 8
+"""A result from this region's replica crosses no link and is not written. At its full cost, consumers in one region
+could not keep up with producers in three, since each manager's window gets about the same share."""
 
 
 def priority_of(command: Command | None) -> int:
@@ -62,6 +65,10 @@ def size_of(command: Command | None) -> int:  # noqa: PLR0911 - a table
     return MESSAGE_WEIGHT_BYTES if type(command) is Recall else 0
 
 
+def result_cost(size_bytes: float, is_nearby: bool) -> int:
+    return OPERATION_BYTES + int(NEARBY_RESULT_SHARE * size_bytes if is_nearby else size_bytes)
+
+
 def held_bytes(command: Command | None) -> int:
     """The memory of its messages."""
     if isinstance(command, Send):
@@ -69,17 +76,22 @@ def held_bytes(command: Command | None) -> int:
     return sum(memory_bytes(message.content) for message in command.messages) if type(command) is Accept else 0
 
 
-class ReceiveSizes(dict[ShardKey, float]):
-    """For the shards whose receives are metered: the bytes to expect for each message that is asked for."""
+class ReceiveSizes(dict[ShardKey, tuple[float, bool]]):
+    """For the shards whose receives are metered: the bytes to expect for each message that is asked for, and whether
+    the last result was nearby."""
 
     def cost_of(self, shard: ShardKey, command: Receive) -> int:
-        return OPERATION_BYTES + int(command.max_messages * self[shard])
+        size_bytes, is_nearby = self[shard]
+        return result_cost(command.max_messages * size_bytes, is_nearby)
+
+    def are_nearby(self, shard: ShardKey) -> bool:
+        return shard in self and self[shard][1]
 
     def hear_backlog(self, shard: ShardKey, summary: Summary) -> None:
         if summary.held:
-            self.setdefault(shard, summary.held_bytes / summary.held)
+            self.setdefault(shard, (summary.held_bytes / summary.held, False))
 
-    def hear_result(self, shard: ShardKey, size_bytes: float) -> None:
+    def hear_result(self, shard: ShardKey, size_bytes: float, is_nearby: bool) -> None:
         if size_bytes:
-            before = self.get(shard, size_bytes)
-            self[shard] = before + SIZE_SMOOTHING * (size_bytes - before)
+            before = self[shard][0] if shard in self else size_bytes
+            self[shard] = before + SIZE_SMOOTHING * (size_bytes - before), is_nearby

@@ -21,7 +21,7 @@ from distribution_manager.core.overload.bottleneck import answer_wait_ms, bottle
 from distribution_manager.core.overload.congestion_window import BURST_MS, LONG_BURST_MS, CongestionWindow
 from distribution_manager.core.overload.fair_queue import RECEIVES, SENDS, STANDSTILL_MS, FairQueue, FlowId, Waiter
 from distribution_manager.core.overload.load_shedding import LoadShedding
-from distribution_manager.core.overload.operation_costs import OPERATION_BYTES, ReceiveSizes, priority_of
+from distribution_manager.core.overload.operation_costs import OPERATION_BYTES, ReceiveSizes, priority_of, result_cost
 from distribution_manager.core.queue_config.shard_layout import is_asynchronous
 from distribution_manager.core.routing.request import Request
 from shadowq.protocol.commands import Receive, Refusal, Refused, Send, ShardKey
@@ -51,8 +51,11 @@ NAME_KEPT_MS, RESOURCE_KEPT_MS = 5_000, 1_000
 PATH_KEPT_MS = 600_000
 OVERLOADED = Refused(Refusal.WAITING_FULL)
 
-_PathId = tuple[str, frozenset[str], bool]
-"""(owner, nodes, whether it has the sends of asynchronous queues, which do not wait for a quorum)"""
+REPLICATED, ASYNCHRONOUS, NEARBY_RESULTS = range(3)
+"""Kinds of paths. Sends to asynchronous queues wait for no quorum, and nearby results for no link or disk.
+In one window with other operations, they would make those seem late."""
+_PathId = tuple[str, frozenset[str], int]
+"""(owner, nodes, kind)"""
 
 
 class Path:
@@ -182,7 +185,7 @@ class FlowControl:
         if shard in self._stuck:
             self._hold_back(request)
             return
-        path = request.path = self._known.get(shard) or self._path_of(request)
+        path = request.path = self._path_of(request)
         request.cost, window = cost, path.window
         limit = window.limit if request.arrived.monotonic_ms >= path.stuck_ms else 1
         if window.flight < limit and not path.queue.flows:
@@ -203,16 +206,20 @@ class FlowControl:
 
     def _path_of(self, request: Request) -> Path:
         directory, shard = self._env.directory, request.shard
+        is_nearby = type(request.command) is Receive and self.receive_sizes.are_nearby(shard)
+        if not is_nearby and (path := self._known.get(shard)):
+            return path
         known, queue = directory.shards.get(shard), directory.metadata(shard)
         _, owner = directory.epoch_and_owner(shard)
         manager, nodes = "" if owner is None else owner.manager, frozenset(known[0].nodes if known else ())
         has_two = queue is not None and is_asynchronous(queue)
-        key = manager, nodes, has_two and isinstance(request.command, Send)
+        kind = ASYNCHRONOUS if has_two and isinstance(request.command, Send) else REPLICATED
+        key = manager, nodes, NEARBY_RESULTS if is_nearby else kind
         if key not in self._paths:
             # after a takeover, the load is there at once
-            size = max((path.window.size for path in self._paths.values() if path.nodes == nodes), default=0)
+            size = max((one.window.size for other, one in self._paths.items() if other[1:] == key[1:]), default=0)
             self._paths[key] = Path(self._env, self._shedding, manager, nodes, size / 2)
-        if not has_two:
+        if not (has_two or is_nearby):
             self._known[shard] = self._paths[key]
         return self._paths[key]
 
@@ -260,15 +267,15 @@ class FlowControl:
 
     # --- the way out -----------------------------------------------------------------------------------------------
 
-    def received(self, request: PacedRequest, asked: int, size_bytes: int) -> None:
+    def received(self, request: PacedRequest, asked: int, size_bytes: int, *, is_nearby: bool) -> None:
         """Before ``leave``."""
-        request.cost = OPERATION_BYTES + size_bytes
+        request.cost = result_cost(size_bytes, is_nearby)
         is_metered = request.shard in self.receive_sizes
         if asked and (is_metered or size_bytes >= LARGE_RESULT_BYTES):
             link = self._env.links.managers.get(request.forwarded_to)
-            is_congested = link is not None and link.round_trip.last_queued_ms >= CONGESTED_MS
+            is_congested = not is_nearby and link is not None and link.round_trip.last_queued_ms >= CONGESTED_MS
             if is_congested or (is_metered and size_bytes):
-                self.receive_sizes.hear_result(request.shard, size_bytes / asked)
+                self.receive_sizes.hear_result(request.shard, size_bytes / asked, is_nearby)
             else:
                 self.receive_sizes.pop(request.shard, None)
 
@@ -326,11 +333,7 @@ class FlowControl:
                 self._dequeued(request)
                 shard = request.shard
                 has_drained = type(request.command) is Receive and shard not in self.receive_sizes
-                if (
-                    has_drained
-                    or shard in self._stuck
-                    or (self._known.get(shard) or self._path_of(request)) is not path
-                ):
+                if has_drained or shard in self._stuck or self._path_of(request) is not path:
                     request.path = None
                     self.offer(request)
                 else:

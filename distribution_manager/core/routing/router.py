@@ -263,9 +263,10 @@ class Router:
         if type(request.command) is not Receive:
             return
         size_bytes = weight_bytes([one.content for one in batch.messages])
-        self.flow.received(request, request.command.max_messages, size_bytes)
+        is_forwarded = bool(request.forwarded_to) and not request.is_answered
+        self.flow.received(request, request.command.max_messages, size_bytes, is_nearby=not is_forwarded)
         self._env.links.largest_bytes = max(self._env.links.largest_bytes, size_bytes)
-        if request.forwarded_to and not request.is_answered:
+        if is_forwarded:
             self._env.links.result_bytes += size_bytes
         if size_bytes >= CONFIRMED_RESULT_BYTES_MIN:
             self._confirm_soon(request)

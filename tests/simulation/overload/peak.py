@@ -71,6 +71,9 @@ class PeakWorld(LoadedWorld):
         with bounds({"round_cost": int(scale * ROUND_COST)}):
             return self._judged_run()
 
+    def _further_figures(self, calm: list, quiet: list, loud: list) -> dict[str, tuple[float, float, float]]:
+        return {}
+
     def _judged_run(self) -> Report:
         peak, epochs = self.peak, [record.epoch for record in self.records().values()]
         calm, half = self._phase(0.5, CALM_S)
@@ -97,6 +100,7 @@ class PeakWorld(LoadedWorld):
             "refused but stored": (self.stored() - statuses["ok"], 0, 0),
             "takeovers": (sum(record.epoch for record in self.records().values()) - sum(epochs), 0, 0),
         }
+        self.figures |= self._further_figures(calm, quiet, loud)
         found = self.figures.items()
         wrong = [(name, f"{value:.2f} in {peak}") for name, (value, least, most) in found if not least <= value <= most]
         counts = statuses.total(), statuses["ok"], 0, 0, 0, 0, 0, {f"scarce {peak.resource}": 1}, self.loop.steps
