@@ -30,7 +30,7 @@ SEEDS = {
     "bit-rot": (3, 30),
     "overload": (4, 40),
     "gray": (10, 200),
-    "drain": (1, 3),
+    "drain": (2, 20),
 }
 """By profile: how many seeds CI runs, and how many there are with those of ``make test-long``."""
 QUICK_SEEDS = {

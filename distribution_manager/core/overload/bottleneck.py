@@ -44,7 +44,7 @@ def bottleneck_of(env: Environment, owner: str, nodes: Collection[str]) -> Bottl
     node_cpu, node = of_quorum({node: max(link.load.cpu, link.load.loop_busy) for node, link in linked.items()})
     busiest = Bottleneck(MANAGER_CPU, manager) if cpu >= node_cpu else Bottleneck(NODE_CPU, node)
     disk_busy, disk = of_quorum({node: _disk_busy(link.load) for node, link in linked.items()})
-    if max(cpu, node_cpu) >= (FULL_SHARE if disk_busy >= BUSY_DISK_SHARE else BUSY_SHARE):
+    if cpu >= FULL_SHARE or node_cpu >= (FULL_SHARE if disk_busy >= BUSY_DISK_SHARE else BUSY_SHARE):
         return busiest
     if view is None:
         delays = {node: link.round_trip.queued_ms for node, link in linked.items()}
@@ -54,7 +54,8 @@ def bottleneck_of(env: Environment, owner: str, nodes: Collection[str]) -> Bottl
     at_owner = [ms for one, ms in delays.items() if linked[one].region == (to_owner or env).region]
     link_name = f"{owner} to {node}"
     if to_owner is not None and to_owner.round_trip.queued_ms >= queued_ms:
-        queued_ms, link_name = to_owner.round_trip.queued_ms, f"{me} to {owner}"
+        here = [link.round_trip.queued_ms for link in linked.values() if link.region == env.region]
+        queued_ms, link_name = to_owner.round_trip.queued_ms - min(here, default=0), f"{me} to {owner}"
     queued_ms -= 2 * min(at_owner, default=0)  # no link explains that one: the owner or its node is slow
     if queued_ms >= DELAY_MS / 2 or max(cpu, node_cpu, disk_busy) < IDLE_SHARE:
         return Bottleneck(LINK, link_name)

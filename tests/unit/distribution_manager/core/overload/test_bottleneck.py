@@ -6,7 +6,7 @@ import pytest
 
 from distribution_manager.core.overload.bottleneck import bottleneck_of
 from shadowq.protocol.node_messages import Load
-from shadowq.protocol.saturation import DISK, MANAGER_CPU, NODE_CPU
+from shadowq.protocol.saturation import DISK, LINK, MANAGER_CPU, NODE_CPU
 
 
 @pytest.mark.parametrize(
@@ -23,4 +23,12 @@ def test_a_disk_at_its_quota_is_named_unless_a_processor_is_nearly_full(cpu, dis
 def test_a_cpu_limit_that_slows_a_nodes_writes_is_not_blamed_on_its_disk(loop_busy, named):
     node = Mock(load=Load(cpu=0.1, disk_busy=0.65, loop_busy=loop_busy), round_trip=Mock(queued_ms=0))
     env = Mock(cpu=0.3, links=Mock(managers={}, nodes={"n": node}))
+    assert bottleneck_of(env, "m", ["n"]).resource == named
+
+
+@pytest.mark.parametrize(("nearby_ms", "named"), [(2, LINK), (19, MANAGER_CPU)])
+def test_a_busy_manager_is_not_blamed_for_a_delay_that_only_distant_pings_have(nearby_ms, named):
+    node = Mock(load=Load(cpu=0.2), region="here", round_trip=Mock(queued_ms=nearby_ms))
+    owner = Mock(view=Mock(cpu=0.3, nodes={}), round_trip=Mock(queued_ms=20))
+    env = Mock(cpu=0.75, region="here", links=Mock(managers={"m": owner}, nodes={"n": node}))
     assert bottleneck_of(env, "m", ["n"]).resource == named
