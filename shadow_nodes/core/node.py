@@ -241,50 +241,72 @@ class NodeCore:
             self._resume_delegated()
         if self._outbox_reads:
             self._read_outboxes(now)
+        # Appends of different shards are logged in one loop and applied in another, which takes less CPU time
+        logged: dict[ShardKey, Append] = {}
         for message in messages:
+            if logged and (type(message) is not Append or message.shard in logged):
+                self._commit_all(link, logged, now)
             try:
-                if isinstance(message, Append):
-                    self._append(link, message, now)
-                else:
+                if type(message) is not Append:
                     self._handlers[type(message)](self, link, message, now)
+                elif self._append(link, message, now):
+                    logged[message.shard] = message
             except DamagedError as error:  # the manager asks again, or asks another replica
                 self.repairs.met(error)
+        if logged:
+            self._commit_all(link, logged, now)
 
-    def _append(self, link: LinkId, message: Append, now: Now) -> None:
-        replica = self.replicas.get(message.shard)
+    def _append(self, link: LinkId, message: Append, now: Now) -> bool:
+        """Returns whether the replica has accepted it."""
+        shard, pending = message.shard, self._pending
+        replica = self.replicas.get(shard)
         if replica is None:
-            self._pending.sends.append((link, Stale(message.shard, message.token, NO_TOKEN)))
-            return
+            pending.sends.append((link, Stale(shard, message.token, NO_TOKEN)))
+            return False
         size_bytes = sum(map(len, message.entries))
-        has_memory = self.room.memory.has_room_for_entries(size_bytes, self._pending.unwritten_bytes)
+        has_memory = self.room.memory.has_room_for_entries(size_bytes, pending.unwritten_bytes)
         if self.out_of_room or replica.suspended or not has_memory:
             self._refuse(link, message)
-            return
-        self._pending.unwritten_bytes += size_bytes
-        room_bytes = RESULTS_BYTES_MAX
-        if self._pending.results_room_bytes < room_bytes:
-            room_bytes = max(SMALL_RESULTS_BYTES_MAX, self._pending.results_room_bytes)
-        results = EntryResults(room_bytes=room_bytes) if message.want_results else None
-        before = replica.committed.seq
-        answer = replica.append(message, now, results)
-        self._pending.changed(replica)
-        if isinstance(answer, int):
-            if message.entries:
-                self._pending.appended[link, message.shard] = Appended(message.shard, message.token, answer)
-                self.traffic.gathered[link] += size_bytes
-                self.shaper.appended_bytes[message.shard] += size_bytes
-                if self.copies.requests:  # the owner streams again: a copy would bring each entry a second time
-                    self.copies.forget(message.shard)
-            has_news = replica.committed.seq > before or 0 < message.commit_seq <= replica.delegated_seq
-            if results is not None and has_news and not replica.suspended:
-                # if no client waits for it, it shares a frame with Appended
-                at_once = results.awaited or not message.entries
-                sends = self._pending.sends if at_once else self._pending.after_write
-                sends.append((link, replica.applied(before, results, now)))
-                if results.room_bytes >= 0:
-                    self._pending.results_room_bytes -= room_bytes - results.room_bytes
-        else:
-            self._pending.after_write.append((link, answer))
+            return False
+        pending.unwritten_bytes += size_bytes
+        answer = replica.append(message, now)
+        if not isinstance(answer, int):
+            pending.changed(replica)
+            pending.after_write.append((link, answer))
+            return False
+        pending.may_write(replica)
+        if message.entries:
+            pending.appended[link, shard] = Appended(shard, message.token, answer)
+            self.traffic.gathered[link] += size_bytes
+            self.shaper.appended_bytes[shard] += size_bytes
+            if self.copies.requests:  # the owner streams again: a copy would bring each entry a second time
+                self.copies.forget(shard)
+        return True
+
+    def _commit_all(self, link: LinkId, logged: dict[ShardKey, Append], now: Now) -> None:
+        for shard, message in logged.items():
+            try:
+                if message.want_results:
+                    self._commit_and_report(link, message, now)
+                else:
+                    self.replicas[shard].commit(message, None)
+            except DamagedError as error:
+                self.repairs.met(error)
+        logged.clear()
+
+    def _commit_and_report(self, link: LinkId, message: Append, now: Now) -> None:
+        replica, pending, room_bytes = self.replicas[message.shard], self._pending, RESULTS_BYTES_MAX
+        if pending.results_room_bytes < room_bytes:
+            room_bytes = max(SMALL_RESULTS_BYTES_MAX, pending.results_room_bytes)
+        before, results = replica.committed.seq, EntryResults(room_bytes=room_bytes)
+        replica.commit(message, results)
+        has_news = replica.committed.seq > before or 0 < message.commit_seq <= replica.delegated_seq
+        if has_news and not replica.suspended:
+            # if no client waits for it, it shares a frame with Appended
+            sends = pending.sends if results.awaited or not message.entries else pending.after_write
+            sends.append((link, replica.applied(before, results, now)))
+            if results.room_bytes >= 0:
+                pending.results_room_bytes -= room_bytes - results.room_bytes
 
     def _delegate(self, link: LinkId, message: Delegate, now: Now) -> None:
         self._delegated.complete(message, self._aging.incarnation, now)

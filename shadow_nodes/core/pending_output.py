@@ -48,6 +48,10 @@ class Pending:
         if replica.is_dirty():
             self.dirty[replica.shard] = replica
 
+    def may_write(self, replica: Replica) -> None:
+        """As ``changed``, if more changes follow. The next batch finds out whether there is anything to write."""
+        self.touched[replica.shard] = self.dirty[replica.shard] = replica
+
     def touch(self, replica: Replica) -> None:
         """The replica has changed in memory only."""
         self.touched[replica.shard] = replica

@@ -370,11 +370,11 @@ class Replica:
             self._retired = self._may_be_relearning = True
             self._pending().retired = True
 
-    def append(self, message: Append, now: Now, results: EntryResults | None) -> int | AppendRefusal:
-        """Adds the entries to the log and applies what is committed.
+    def append(self, message: Append, now: Now) -> int | AppendRefusal:
+        """Adds the entries to the log. Unless it refuses, ``commit`` comes next.
 
-        Returns ``matched``, to be sent once everything is written. Results are added to ``results``, if given. Raises
-        ProtocolError if the entries cannot follow each other.
+        Returns ``matched``, to be sent once everything is written. Raises ProtocolError if the entries cannot follow
+        each other.
         """
         refusal = self._refusal(message)
         if refusal is not None:
@@ -392,10 +392,13 @@ class Replica:
             self._clock.hear(message.shard_ms, now)
         if end > self.matched:
             self.matched = end
+        return self.matched
+
+    def commit(self, message: Append, results: EntryResults | None) -> None:
+        """Applies what is committed. Results are added to ``results``, if given."""
         self._advance(min(message.commit_seq, self.matched), results)
         if self._may_be_relearning and self.committed.epoch == message.token.epoch:
             self._may_be_relearning = self.committed.seq < message.commit_seq
-        return self.matched
 
     def _refuses_time(self, message: Append, entries: list[Entry], now: Now) -> bool:
         newest = entries[-1]

@@ -142,7 +142,8 @@ class CongestionWindow:
         elif self._probed:
             self._learn_base()
         may_grow = is_limiting and sent_ms >= self._refilled_ms
-        if (may_grow or latency_ms > self.base_ms + DELAY_MS or self._late_since) and sent_ms >= self._cut_ms:
+        is_late = latency_ms > harmless_ms and latency_ms > self.base_ms + DELAY_MS
+        if (may_grow or is_late or self._late_since) and sent_ms >= self._cut_ms:
             self._resize(cost, latency_ms, max(harmless_ms, self._target_ms()), now_ms, may_grow)
         if now_ms >= self._next_probe_ms:
             self._probe_if_queued(cost, now_ms, is_limiting, harmless_ms)

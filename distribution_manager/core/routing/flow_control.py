@@ -174,10 +174,10 @@ class FlowControl:
         """Dispatches the request, now or later, or refuses it."""
         shard, command = request.shard, request.command
         if type(command) is Receive and shard in self.receive_sizes:
-            cost = self.receive_sizes.cost_of(shard, command)
+            path, cost = None, self.receive_sizes.cost_of(shard, command)
             request.unmetered, request.wait_until_ms = False, request.arrived_ms
         elif request.size_bytes:
-            cost = OPERATION_BYTES * (1 + len(request.origin.bundled)) + request.size_bytes
+            path, cost = self._known.get(shard), OPERATION_BYTES * (1 + len(request.origin.bundled)) + request.size_bytes
         else:
             request.unmetered = type(command) is Receive
             self._dispatch(request)
@@ -185,7 +185,7 @@ class FlowControl:
         if shard in self._stuck:
             self._hold_back(request)
             return
-        path = request.path = self._path_of(request)
+        path = request.path = path or self._path_of(request)
         request.cost, window = cost, path.window
         limit = window.limit if request.arrived.monotonic_ms >= path.stuck_ms else 1
         if window.flight < limit and not path.queue.flows:

@@ -90,7 +90,7 @@ class Responses:
 
     def _respond(self, ended: Iterable[tuple[Call, Outcome]]) -> list[Call]:
         """Answers and logs the calls whose clients wait. Returns those that have succeeded, to be counted."""
-        now_s, unix_s, succeeded = time.perf_counter(), time.time(), []
+        now_s, unix_s, succeeded, responses = time.perf_counter(), time.time(), [], []
         for call, outcome in ended:
             record = call.record
             if record.status == HUNG_UP:
@@ -98,14 +98,15 @@ class Responses:
             try:
                 if isinstance(outcome, BaseException):
                     raise outcome
-                response = _success(call, outcome)
+                responses.append(_success(call, outcome))
             except (Exception, asyncio.CancelledError) as error:
                 self.fail(call, error)
                 continue
             record.queue = call.queue_name or shortened(call.named_queue)
             record.unix_s, record.seconds = unix_s, now_s - call.began_s
-            call.respond(call.request, response)
             succeeded.append(call)
+        for call, response in zip(succeeded, responses, strict=True):  # apart, since system calls empty the caches
+            call.respond(call.request, response)
         if self.request_log is not None:
             self.request_log.add_all([call.record for call in succeeded])
         return succeeded

@@ -53,7 +53,9 @@ class Shard:
         operations = [Operation(0, counter or self.seq * 10 + place, one) for place, one in enumerate(commands)]
         entry = encode(Entry(1, self.seq, 1_000 * self.seq, [Session(LIFE, 0)], operations))
         previous = Position(1, self.seq - 1, 0) if self.seq > 1 else LOG_START
-        self.replica.append(Append(SHARD, TOKEN, previous, [entry], self.seq, want_results=False), Now(0, 10**12), None)
+        append = Append(SHARD, TOKEN, previous, [entry], self.seq, want_results=False)
+        self.replica.append(append, Now(0, 10**12))
+        self.replica.commit(append, None)
         self.write()
         return self.seq
 
