@@ -177,7 +177,10 @@ class FlowControl:
             path, cost = None, self.receive_sizes.cost_of(shard, command)
             request.unmetered, request.wait_until_ms = False, request.arrived_ms
         elif request.size_bytes:
-            path, cost = self._known.get(shard), OPERATION_BYTES * (1 + len(request.origin.bundled)) + request.size_bytes
+            path, cost = (
+                self._known.get(shard),
+                OPERATION_BYTES * (1 + len(request.origin.bundled)) + request.size_bytes,
+            )
         else:
             request.unmetered = type(command) is Receive
             self._dispatch(request)
