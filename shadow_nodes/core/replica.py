@@ -521,7 +521,7 @@ class Replica:
         """
         summary = self.machine.summary(self.shard_ms(now))
         if results.room_bytes < 0:
-            return Applied(self.shard, self.promised, self.committed.seq, self.committed.seq, [], summary)
+            after_seq = self.committed.seq
         return Applied(
             self.shard, self.promised, after_seq, self.committed.seq, results.results, summary, results.dead_letters
         )

@@ -181,6 +181,35 @@ def test_waiting_long_polls_do_not_flood_a_link_that_replication_fills():
     assert percentile(quiet, 0.99) < 1.5
 
 
+def test_a_huge_result_does_not_wait_for_a_silent_nearby_replica():
+    world = LoadedWorld(Capacities())
+    world.produce("a", [1], 1_000_000, 15, 1)
+    world.run_until(3)
+    receive = world.call("b", "", 1, Receive(10, 30_000))
+    world.run_until(3.01)
+    world.network.cut_ways([way for other in world.processes for way in (("nb", other), (other, "nb"))])
+    world.run_until(4.5)
+    assert (receive.status, receive.messages) == ("ok", 10)
+
+
+@pytest.mark.parametrize("manager_cpu", [1e12, 25e6], ids=["idle", "busy"])
+def test_an_owner_without_quiet_clients_leaves_another_owner_its_share_of_the_disks(manager_cpu):
+    world = LoadedWorld(Capacities(disk=10e6, manager_cpu=manager_cpu), 3)
+    for shard in world.shards[1:]:
+        world.managers["ma"].input_now(world.managers["ma"].promote, shard, "nb", "manual")
+    world.run_until(14)
+
+    def repeat(_=None):
+        world.call("a", "", 0, Send([Content("x" * 20_000)]), repeat)
+
+    for _ in range(150):
+        repeat()
+    world.produce("b", [2], 100, 20, 28)
+    sends = world.produce("b", [1], 20_000, 175, 28)
+    world.run_until(30)
+    assert goodput(sends, 20, 28) > 170
+
+
 def test_huge_results_wait_for_a_lagging_nearby_replica_and_leave_it_its_link():
     world = DrainWorld(268175)
     world.run()

@@ -7,6 +7,8 @@ and do not wait for messages, until one comes back empty. Large results over a c
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from distribution_manager.core.limits import DEPENDENCY_WEIGHT_BYTES
 from distribution_manager.core.overload.fair_queue import BACKGROUND, DELETES, RECEIVES, SENDS
 from shadowq.protocol.commands import (
@@ -76,22 +78,28 @@ def held_bytes(command: Command | None) -> int:
     return sum(memory_bytes(message.content) for message in command.messages) if type(command) is Accept else 0
 
 
-class ReceiveSizes(dict[ShardKey, tuple[float, bool]]):
-    """For the shards whose receives are metered: the bytes to expect for each message that is asked for, and whether
-    the last result was nearby."""
+class _Expected(NamedTuple):
+    """``size_bytes``: for each message that is asked for."""
+
+    size_bytes: float
+    is_nearby: bool = False
+
+
+class ReceiveSizes(dict[ShardKey, _Expected]):
+    """For the shards whose receives are metered."""
 
     def cost_of(self, shard: ShardKey, command: Receive) -> int:
         size_bytes, is_nearby = self[shard]
         return result_cost(command.max_messages * size_bytes, is_nearby)
 
     def are_nearby(self, shard: ShardKey) -> bool:
-        return shard in self and self[shard][1]
+        return shard in self and self[shard].is_nearby
 
     def hear_backlog(self, shard: ShardKey, summary: Summary) -> None:
         if summary.held:
-            self.setdefault(shard, (summary.held_bytes / summary.held, False))
+            self.setdefault(shard, _Expected(summary.held_bytes / summary.held))
 
     def hear_result(self, shard: ShardKey, size_bytes: float, is_nearby: bool) -> None:
         if size_bytes:
-            before = self[shard][0] if shard in self else size_bytes
-            self[shard] = before + SIZE_SMOOTHING * (size_bytes - before), is_nearby
+            before = self[shard].size_bytes if shard in self else size_bytes
+            self[shard] = _Expected(before + SIZE_SMOOTHING * (size_bytes - before), is_nearby)

@@ -32,9 +32,12 @@ RESERVE_BYTES = 16 * KIB
 """Beyond a full window, for the flows that have nothing waiting."""
 LARGE_RESULT_BYTES = 2 * KIB
 CONGESTED_MS = 50
-HARMLESS_MS, HARMLESS_WAIT_MS = 120, 500
-"""Without quiet clients, a window may aim at this latency while operations wait no longer for it: that is no overload.
+HARMLESS_MS = 120
+"""Without quiet clients, operations that take no longer, with their wait, are no reason to hold others back.
 Only an owner knows all clients of its shards."""
+BATCHING_CPU, BATCHING_WAIT_MS, CROWDED_MS = 0.3, 500, 60_000
+"""A manager that is so busy prefers large batches, and so does not count such a wait. That can crowd out other
+managers' windows. So it stops for CROWDED_MS when one of them reports a backlog."""
 CORE_WAIT_SHARE = 0.12
 """A manager that is runnable but not running for this share of the time lacks cores."""
 STUCK_MS = 500
@@ -167,6 +170,7 @@ class FlowControl:
         self._paths: dict[_PathId, Path] = {}
         self._known: dict[ShardKey, Path] = {}
         self._stuck: set[ShardKey] = set()
+        self._prefers_batches, self._crowded_until_ms = False, 0
 
     # --- the way in ------------------------------------------------------------------------------------------------
 
@@ -270,17 +274,24 @@ class FlowControl:
 
     # --- the way out -----------------------------------------------------------------------------------------------
 
-    def received(self, request: PacedRequest, asked: int, size_bytes: int, *, is_nearby: bool) -> None:
+    def received(self, request: PacedRequest, asked: int, size_bytes: int, *, is_forwarded: bool) -> None:
         """Before ``leave``."""
-        request.cost = result_cost(size_bytes, is_nearby)
         is_metered = request.shard in self.receive_sizes
+        is_nearby = is_metered and not is_forwarded and self._has_nearby_node(self._path_of(request))
+        request.cost = result_cost(size_bytes, is_nearby)
         if asked and (is_metered or size_bytes >= LARGE_RESULT_BYTES):
             link = self._env.links.managers.get(request.forwarded_to)
-            is_congested = not is_nearby and link is not None and link.round_trip.last_queued_ms >= CONGESTED_MS
+            is_congested = is_forwarded and link is not None and link.round_trip.last_queued_ms >= CONGESTED_MS
             if is_congested or (is_metered and size_bytes):
                 self.receive_sizes.hear_result(request.shard, size_bytes / asked, is_nearby)
             else:
                 self.receive_sizes.pop(request.shard, None)
+
+    def _has_nearby_node(self, path: Path) -> bool:
+        """Otherwise an owner's own results come from another region."""
+        links, since_ms = self._env.links.nodes, self._env.now.monotonic_ms - STUCK_MS
+        linked = (links[node] for node in path.nodes if node in links)
+        return any(link.region == self._env.region and link.heard_ms > since_ms for link in linked)
 
     def leave(self, path: Path, request: PacedRequest, acknowledged: bool) -> None:
         """The request has ended, or has to find another way."""
@@ -297,8 +308,9 @@ class FlowControl:
             path.passed_ms, path.window.round_ms = request.sent_ms, self._shedding.round_ms
             if request.cost > RESERVE_BYTES:
                 path.large_used_ms, path.large_passed_ms = now_ms, request.sent_ms
-            is_prompt = request.queued_ms <= HARMLESS_WAIT_MS
-            harmless_ms = HARMLESS_MS if is_prompt and path.is_own and not self._shedding.isolates() else 0
+            harmless_ms = HARMLESS_MS if path.is_own and not self._shedding.isolates() else 0
+            if not self._prefers_batches or request.queued_ms > BATCHING_WAIT_MS:
+                harmless_ms -= request.queued_ms
             path.window.acknowledged(request.cost, request.sent_ms, now_ms, bool(path.queue.flows), harmless_ms)
             if path.window.ramped_ms == now_ms:
                 path.queue.expect_more(now_ms)
@@ -326,7 +338,7 @@ class FlowControl:
         """Dispatches what fits into the windows now."""
         paths, self.opened, now_ms = self.opened, {}, self._env.now.monotonic_ms
         for path in paths:
-            burst_ms = LONG_BURST_MS if path.is_own and not self._shedding.isolates() else BURST_MS
+            burst_ms = LONG_BURST_MS if path.is_own and self._prefers_batches else BURST_MS
             while path.queue.flows and path.window.flight < path.window.limit:
                 if path.window.next_send_ms > now_ms and path.window.flight:
                     self._resume_later(path, burst_ms)
@@ -362,6 +374,10 @@ class FlowControl:
         env, now_ms = self._env, self._env.now.monotonic_ms
         self._write_off_stuck(requests, now_ms)
         lacks_cores = self._shedding.quiet_clients.exist and env.cpu - env.cpu_running >= CORE_WAIT_SHARE
+        if any(link.view and link.view.saturations for link in env.links.managers.values()):
+            self._crowded_until_ms = now_ms + CROWDED_MS
+        is_alone = now_ms >= self._crowded_until_ms and not self._shedding.isolates()
+        self._prefers_batches = is_alone and env.cpu >= BATCHING_CPU
         for key, path in list(self._paths.items()):
             path.window.lacks_cores = lacks_cores
             path.note_pace(now_ms)

@@ -15,8 +15,7 @@ from shadowq.protocol.commands import ChangeVisibility, Delete, Receive, Report,
 AVOIDED_MS = 2_000
 """A node that has not delivered in time gets no receives for so long."""
 DELIVERY_MS_MIN, DELIVERY_MS_MAX, DELIVERY_BYTES_PER_MS = 50, 1_000, 128
-HUGE_DELIVERY_BYTES_PER_MS = 2_048
-"""A result that takes longer than DELIVERY_MS_MAX at this rate gets that time."""
+CATCH_UP_BYTES_PER_MS, HEARD_MS = 2_048, 500
 _DELEGATED = (Send, Receive, Delete, ChangeVisibility, Report)
 
 
@@ -46,7 +45,12 @@ def delivery_timeout_ms(reply: Reply) -> int:
     It is mostly late because its link is congested, and a repetition sends the bodies over that link again.
     """
     timeout_ms = min(reply.result_bytes // DELIVERY_BYTES_PER_MS, DELIVERY_MS_MAX)
-    timeout_ms = max(timeout_ms, reply.result_bytes // HUGE_DELIVERY_BYTES_PER_MS)
     if reply.usable_ms is not None:
         timeout_ms = min(timeout_ms, reply.usable_ms // 4)
     return max(DELIVERY_MS_MIN, timeout_ms)
+
+
+def catch_up_ms(env: Environment, request: Request, reply: Reply) -> int:
+    """For a huge result, the timeout is extended up to this while the replica has been heard within HEARD_MS."""
+    limit_ms = min(reply.result_bytes // CATCH_UP_BYTES_PER_MS, (request.expires_ms - env.now.monotonic_ms) // 2)
+    return limit_ms if reply.usable_ms is None else min(limit_ms, reply.usable_ms // 4)

@@ -30,7 +30,13 @@ from distribution_manager.core.overload.operation_costs import OPERATION_BYTES, 
 from distribution_manager.core.overload.waiting_limits import COUNTED_BYTES_MIN, WaitingBytes
 from distribution_manager.core.queue_config.shard_layout import further_shards
 from distribution_manager.core.routing.flow_control import FlowControl, PacedRequest
-from distribution_manager.core.routing.nearby_replica import AVOIDED_MS, delivery_timeout_ms, nearby_replica
+from distribution_manager.core.routing.nearby_replica import (
+    AVOIDED_MS,
+    HEARD_MS,
+    catch_up_ms,
+    delivery_timeout_ms,
+    nearby_replica,
+)
 from distribution_manager.core.routing.paced_retries import PacedRetries
 from distribution_manager.core.routing.request import Request
 from shadowq.protocol import versions
@@ -264,7 +270,7 @@ class Router:
             return
         size_bytes = weight_bytes([one.content for one in batch.messages])
         is_forwarded = bool(request.forwarded_to) and not request.is_answered
-        self.flow.received(request, request.command.max_messages, size_bytes, is_nearby=not is_forwarded)
+        self.flow.received(request, request.command.max_messages, size_bytes, is_forwarded=is_forwarded)
         self._env.links.largest_bytes = max(self._env.links.largest_bytes, size_bytes)
         if is_forwarded:
             self._env.links.result_bytes += size_bytes
@@ -476,13 +482,19 @@ class Router:
         if message.verdict is not Verdict.DELEGATED:
             request.finish(message.verdict, message.result, message.summary)
         elif type(request) is _ClientRequest and not request.is_answered:
-            self._env.later(delivery_timeout_ms(message), lambda: self._missed(request))
+            until_ms = self._env.now.monotonic_ms + catch_up_ms(self._env, request, message)
+            self._env.later(delivery_timeout_ms(message), lambda: self._missed(request, until_ms))
         else:
             request.finish(_DONE)
 
-    def _missed(self, request: Request) -> None:
-        if not request.finished:
-            self._avoided_ms[request.nearby] = self._env.now.monotonic_ms + AVOIDED_MS
+    def _missed(self, request: Request, until_ms: int) -> None:
+        if request.finished:
+            return
+        now_ms, link = self._env.now.monotonic_ms, self._env.links.nodes.get(request.nearby)
+        if now_ms < until_ms and link is not None and now_ms - link.heard_ms < HEARD_MS:
+            self._env.later(min(HEARD_MS, until_ms - now_ms), lambda: self._missed(request, until_ms))
+        else:
+            self._avoided_ms[request.nearby] = now_ms + AVOIDED_MS
             request.finish(Verdict.RETRY)
 
     def completed(self, message: Completed) -> None:

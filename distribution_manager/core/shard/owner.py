@@ -85,8 +85,7 @@ class ShardOwner:
 
     def submit(self, request: Request) -> bool:
         """Returns False if the request has to go to another manager. Otherwise the request will be finished."""
-        if self._events_read != self._env.link_events.last:
-            self.read_link_events()
+        self.read_link_events()
         state, command = self.state, request.command
         if type(state) is Lost or (type(state) is Takeover and self.waits_for_etcd):
             return False

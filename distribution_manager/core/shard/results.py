@@ -114,6 +114,8 @@ class Results:
             item = awaited.popleft()
             if item.seq <= message.after_seq:
                 missed.append(item)
+                for _, request in item.requests if item.seq in with_dead_letters else ():
+                    request.nearby, request.is_delegated = "", False
                 continue
             for index, request in item.requests:
                 result = results.get((item.seq, index))

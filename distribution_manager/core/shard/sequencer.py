@@ -51,6 +51,7 @@ from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS, ENTRY_BYTES_MAX, ENTRY_OP
 
 UNIX_STEP_MS = 1_000
 """From this difference on, an entry corrects the offset to Unix time."""
+_CONSUMING = frozenset({Receive, Delete})
 _REFUSED_IF_SEALED = (Send, Receive, Delete, ChangeVisibility, Report, Recall)
 """By the replicas. They would carry out an Accept, for example."""
 
@@ -83,7 +84,7 @@ class Sequencer:
         self.only_sends_after = 0
         """Entries after this one have nothing but sends without options."""
         self.only_messages_after = 0
-        """Entries after this one only send, receive and delete messages."""
+        """Entries after this one have nothing but such sends, receives and deletes."""
         self._env = env
         self.internal: list[Command] = []
         """The owner's own commands for the next entry."""
@@ -240,8 +241,7 @@ class Sequencer:
                 self.fences.note(command, self._time_ms)
             if type(command) is not Send or request.needs_result:
                 self.only_sends_after = seq
-                if type(command) is not Receive and type(command) is not Delete:
-                    self.only_messages_after = seq
+                self.only_messages_after = self.only_messages_after if type(command) in _CONSUMING else seq
             caller = self._callers.number(request.key, request.region, seq, origin)
             operations.append(Operation(index, request.counter, command, caller, origin.number, origin.bundled))
             commands.append(command)

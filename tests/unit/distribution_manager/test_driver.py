@@ -12,7 +12,14 @@ import pytest
 from distribution_manager.coordination.memory_coordination import MemoryCoordination
 from distribution_manager.core.cluster.manager_messages import NO_ORIGIN, Origin, Verdict
 from distribution_manager.core.manager import CoreConfig
-from distribution_manager.driver import QUIET_ANSWERS_MAX, RETURN_MS_MAX, TURN_CALLS_MAX, TURN_MS_MAX, ManagerDriver
+from distribution_manager.driver import (
+    ORIGIN,
+    QUIET_ANSWERS_MAX,
+    RETURN_MS_MAX,
+    TURN_CALLS_MAX,
+    TURN_MS_MAX,
+    ManagerDriver,
+)
 from distribution_manager.links.settings import LinkSettings
 from distribution_manager.links.web_sockets import WebSocketLinks
 from shadowq.net.name_resolution import Resolver
@@ -219,3 +226,27 @@ async def test_a_turn_for_many_queues_is_sent_in_parts_without_a_pause(
         turns.driver.at_end_of_turn(step)
     await turns.call(0)
     assert flushed == sent_after
+
+
+async def test_operations_of_many_steps_keep_their_order_origins_errors_and_hang_ups(turns: Turns) -> None:
+    driver, calls, taken = turns.driver, [], []
+
+    def submit(*_, key, origin):
+        taken.append((len(calls), origin.number))
+        if origin.number == 2:
+            raise ZeroDivisionError
+
+    def step():
+        before = ORIGIN.set(Origin("client", "prefix", 1 + len(calls)))
+        calls.append(driver.submit("q/0", None))
+        ORIGIN.reset(before)
+
+    driver.core.submit, driver.core.router.flow.withdraw = submit, Mock()
+    for _ in range(5):
+        driver.at_end_of_turn(step)
+    await turns.call(0)
+    with pytest.raises(ZeroDivisionError):
+        await calls[1]
+    assert taken == [(5, number) for number in range(1, 6)]
+    calls[3].cancel()
+    driver.core.router.flow.withdraw.assert_called_once_with(Origin("client", "prefix", 4))

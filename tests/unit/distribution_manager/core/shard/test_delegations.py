@@ -11,7 +11,16 @@ import pytest
 from msgspec.structs import replace
 
 from distribution_manager.core.cluster.manager_messages import Reply, Verdict
-from shadowq.protocol.commands import ChangeVisibility, Content, Delete, Receive, Send, decode_entry
+from shadowq.protocol.commands import (
+    ChangeVisibility,
+    Configure,
+    Content,
+    Delete,
+    Receive,
+    Send,
+    Settings,
+    decode_entry,
+)
 from shadowq.protocol.limits import OPERATION_HOLD_MS
 from shadowq.protocol.node_messages import Append, Appended, Completed, Delegate, Pong, Token
 from shadowq.protocol.versions import DELEGATED_COMMITS
@@ -269,3 +278,16 @@ def test_counts_do_not_pile_up_behind_an_entry_that_the_shadows_cannot_write():
     world.run(OPERATION_HOLD_MS + 2_000)
     assert [verdict for ((verdict, *_),) in counts] == [Verdict.EXPIRED] * 10
     assert not world.managers["m1"].core.ownership.leader(SHARD)._results.waiting
+
+
+def test_the_owner_delivers_a_huge_result_at_once_if_its_receive_makes_a_dead_letter():
+    world = distant()
+    world.ask(Configure(Settings(version=99, max_receive_count=1, dead_letter_queue="dlq")))
+    world.ask(Send([Content("poison")]))
+    world.ask(Receive(1, 0))
+    for _ in range(10):
+        world.ask(Send([Content("x" * 1_000_000)]))
+    world.run(1_000)
+    answers = world.submit(Receive(10, 30_000), manager="m2")
+    world.run(400)
+    assert len(answers[0][1].messages) == 10
