@@ -22,6 +22,7 @@ from shadow_nodes.core.machine.checkpoints.rows import rows_version
 from shadow_nodes.core.store_interface import LogEntry, Store
 from shadow_nodes.group_commit_driver import NodeDriver
 from shadowq.net.copy_stream import SnapshotEnd, SnapshotHead, SnapshotRows, pack, pack_log
+from shadowq.net.link_socket import set_congestion_control
 from shadowq.protocol.browsing import decode_browse
 from shadowq.protocol.commands import ShardKey, encode
 from shadowq.protocol.errors import DamagedError
@@ -57,6 +58,8 @@ class ReplicaRoutes:
         shard = f"{request.match_info['queue']}/{request.match_info['shard']}"
         if shard not in self._driver.core.replicas:
             raise web.HTTPNotFound(text=f"this node has no replica of shard {shard}\n")
+        if request.transport is not None:  # as on links, which BBR would crowd out
+            set_congestion_control(request.transport)
         return shard
 
     async def _log(self, request: web.Request) -> web.StreamResponse:

@@ -67,7 +67,7 @@ class LinkSocket(asyncio.Protocol):
         self._heard_s, self._pinged = self._loop.time(), False
         self._timer = self._loop.call_later(ping_after_s, self._check_silence)
         transport.set_protocol(self)
-        _set_congestion_control(transport)
+        set_congestion_control(transport)
 
     async def read(self, on_frame: Callable[[bytes], object]) -> None:
         """Passes all frames on, until the link has ended. Raises ProtocolError, and what ``on_frame`` raises."""
@@ -188,7 +188,7 @@ class LinkSocket(asyncio.Protocol):
         self._timer = self._loop.call_later(wait_s, self._check_silence)
 
 
-def _set_congestion_control(transport: asyncio.Transport) -> None:
+def set_congestion_control(transport: asyncio.Transport) -> None:
     """Where the system lacks or forbids it, its own choice stays."""
     connection, option = transport.get_extra_info("socket"), getattr(sockets, "TCP_CONGESTION", None)
     if connection is not None and option is not None:

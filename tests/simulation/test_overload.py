@@ -210,6 +210,30 @@ def test_an_owner_without_quiet_clients_leaves_another_owner_its_share_of_the_di
     assert goodput(sends, 20, 28) > 170
 
 
+def test_receives_get_fewer_huge_messages_over_a_congested_link_and_do_not_time_out(monkeypatch):
+    monkeypatch.setattr(router, "nearby_replica", lambda *_: "")
+    world = LoadedWorld(Capacities())
+    world.produce("a", [0, 1], 1_000_000, 60, 1)
+    world.run_until(4)
+    world.capacities = Capacities(link=3e6)
+    by_queue = [world.consume("b", queue, 3, 25)[0] for queue in (0, 1)]
+    world.run_until(36)
+    receives = [call for calls in by_queue for call in calls]
+    assert "failed" not in statuses(receives)
+    assert max(call.messages for call in receives if call.began_s > 12) == 1
+    assert goodput(receives, 4, 22) > 2
+
+
+@pytest.mark.parametrize(("link", "source"), [(5e6, "nb"), (1e9, "na")], ids=["saturated", "free"])
+def test_a_replica_catches_up_over_a_link_that_the_owner_does_not_fill(link, source):
+    world = LoadedWorld(Capacities(link=link))
+    world.produce("a", [0], 250_000, 40, 5)
+    world.run_until(4)
+    replication = world.managers["ma"].core.ownership.leader(world.shards[0]).replication
+    replication._copy_from_another(replication.followers["nc"])
+    assert replication.followers["nc"].source[0] == source
+
+
 def test_huge_results_wait_for_a_lagging_nearby_replica_and_leave_it_its_link():
     world = DrainWorld(268175)
     world.run()

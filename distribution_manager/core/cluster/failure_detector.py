@@ -23,6 +23,7 @@ from shadowq.protocol.etcd_reports import EtcdReport
 from shadowq.protocol.limits import SILENCE_BOUND_MS
 from shadowq.protocol.link_reports import LinkReport
 from shadowq.protocol.node_messages import NO_FAULTS, LinkState, Load, Sighting, Welcome
+from shadowq.protocol.saturation import Saturation
 
 _SMOOTHING = 1 / 8
 """The weight of a new sample, as for TCP's round-trip time (RFC 6298)."""
@@ -190,6 +191,10 @@ class FailureDetector:
             self._short_of_room.discard(node)
         else:
             self._short_of_room.add(node)
+
+    def saturations(self) -> list[Saturation]:
+        """Those that other managers report."""
+        return [one for link in self.managers.values() if link.view for one in link.view.saturations]
 
     def congested_regions(self, own_region: str, now_ms: int) -> set[str]:
         """The regions at both ends of the links in which entries queue."""

@@ -178,7 +178,7 @@ class FlowControl:
         """Dispatches the request, now or later, or refuses it."""
         shard, command = request.shard, request.command
         if type(command) is Receive and shard in self.receive_sizes:
-            path, cost = None, self.receive_sizes.cost_of(shard, command)
+            path, cost = None, self._meter(request, command)
             request.unmetered, request.wait_until_ms = False, request.arrived_ms
         elif request.size_bytes:
             path, cost = (
@@ -201,6 +201,21 @@ class FlowControl:
             self._dispatch(request)
         else:
             self._enqueue(path, request)
+
+    def _meter(self, request: PacedRequest, command: Receive) -> int:
+        """Returns its cost. It may ask for fewer messages, unless an owner may have had it."""
+        sizes, shard = self.receive_sizes, request.shard
+        if _is_refusable(request) and not sizes.are_nearby(shard) and self._is_congested(self._path_of(request)):
+            request.command = command = sizes.shortened(shard, command)
+        return sizes.cost_of(shard, command)
+
+    def _is_congested(self, path: Path) -> bool:
+        """Whether results would wait on a link."""
+        links = self._env.links
+        if path.is_own:
+            trips = [links.nodes[node].round_trip for node in path.nodes if node in links.nodes]
+            return not self._has_nearby_node(path) and any(trip.queued_ms >= CONGESTED_MS for trip in trips)
+        return path.owner in links.managers and links.managers[path.owner].round_trip.queued_ms >= CONGESTED_MS
 
     def _hold_back(self, request: PacedRequest) -> None:
         """All shards of a very slow path look stuck."""
@@ -274,7 +289,7 @@ class FlowControl:
 
     # --- the way out -----------------------------------------------------------------------------------------------
 
-    def received(self, request: PacedRequest, asked: int, size_bytes: int, *, is_forwarded: bool) -> None:
+    def received(self, request: PacedRequest, size_bytes: int, asked: int, got: int, *, is_forwarded: bool) -> None:
         """Before ``leave``."""
         is_metered = request.shard in self.receive_sizes
         is_nearby = is_metered and not is_forwarded and self._has_nearby_node(self._path_of(request))
@@ -283,7 +298,7 @@ class FlowControl:
             link = self._env.links.managers.get(request.forwarded_to)
             is_congested = is_forwarded and link is not None and link.round_trip.last_queued_ms >= CONGESTED_MS
             if is_congested or (is_metered and size_bytes):
-                self.receive_sizes.hear_result(request.shard, size_bytes / asked, is_nearby)
+                self.receive_sizes.hear_result(request.shard, size_bytes, asked, got, is_nearby)
             else:
                 self.receive_sizes.pop(request.shard, None)
 
@@ -353,7 +368,7 @@ class FlowControl:
                     self.offer(request)
                 else:
                     if type(request.command) is Receive:
-                        request.cost = self.receive_sizes.cost_of(shard, request.command)
+                        request.cost = self._meter(request, request.command)
                     path.window.flight += request.cost
                     path.window.pace(request.cost, now_ms, burst_ms)
                     request.of_window, request.sent_ms = request.cost, now_ms
@@ -374,7 +389,7 @@ class FlowControl:
         env, now_ms = self._env, self._env.now.monotonic_ms
         self._write_off_stuck(requests, now_ms)
         lacks_cores = self._shedding.quiet_clients.exist and env.cpu - env.cpu_running >= CORE_WAIT_SHARE
-        if any(link.view and link.view.saturations for link in env.links.managers.values()):
+        if env.links.saturations():
             self._crowded_until_ms = now_ms + CROWDED_MS
         is_alone = now_ms >= self._crowded_until_ms and not self._shedding.isolates()
         self._prefers_batches = is_alone and env.cpu >= BATCHING_CPU

@@ -270,7 +270,8 @@ class Router:
             return
         size_bytes = weight_bytes([one.content for one in batch.messages])
         is_forwarded = bool(request.forwarded_to) and not request.is_answered
-        self.flow.received(request, request.command.max_messages, size_bytes, is_forwarded=is_forwarded)
+        asked, got = request.command.max_messages, len(batch.messages)
+        self.flow.received(request, size_bytes, asked, got, is_forwarded=is_forwarded)
         self._env.links.largest_bytes = max(self._env.links.largest_bytes, size_bytes)
         if is_forwarded:
             self._env.links.result_bytes += size_bytes

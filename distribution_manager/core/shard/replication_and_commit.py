@@ -25,6 +25,7 @@ from distribution_manager.core.shard.follower_progress import Follower, Follower
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.limits import KIB, MIB
 from shadowq.protocol.node_messages import Append, Appended, Fence, Fenced, Gap, Learn, Position, Token
+from shadowq.protocol.saturation import LINK
 
 AWAY_WINDOW_BYTES_MAX = 2 * MIB
 """The window for a replica that is out of reach. If it needs older entries when it returns, it copies from a node."""
@@ -248,14 +249,21 @@ class Replication:
 
     def _copy_from_another(self, follower: Follower) -> None:
         """Has the follower copy from the node that holds most. If the last source did not help, another is chosen:
-        the follower may be unable to reach the last one."""
+        the follower may be unable to reach the last one. While a link is saturated, a shadow that has every commit
+        comes first: its links are probably idle."""
         last_source, matched_then = follower.source
         useless = last_source if matched_then == follower.matched else ""
-        source = max(
-            (other for other in self.followers.values() if other is not follower and self._can_be_source(other)),
-            key=lambda other: (other.node != useless, other.matched, -self._env.distance_ms(other.node)),
-            default=None,
-        )
+        env = self._env
+        lacks_bandwidth = any(one.bottleneck.resource == LINK for one in (*env.saturations, *env.links.saturations()))
+
+        def rank(other: Follower) -> tuple[bool, bool, int, float]:
+            link = env.links.nodes.get(other.node)
+            is_elsewhere = link is not None and link.region != env.region
+            spares_link = lacks_bandwidth and is_elsewhere and other.matched >= self.commit_seq
+            return other.node != useless, spares_link, other.matched, -env.distance_ms(other.node)
+
+        others = (other for other in self.followers.values() if other is not follower and self._can_be_source(other))
+        source = max(others, key=rank, default=None)
         follower.learn("" if source is None else source.node, self._env.now.monotonic_ms)
         address = source and self._env.address(source.node)
         if address and source is not None:
