@@ -31,7 +31,8 @@ from shadowq.protocol.saturation import Bottleneck
 RESERVE_BYTES = 16 * KIB
 """Beyond a full window, for the flows that have nothing waiting."""
 LARGE_RESULT_BYTES = 2 * KIB
-CONGESTED_MS = 50
+CONGESTED_MS, CONGESTED_PINGS = 50, 3
+"""A link is congested if pings wait so long, or so many have no answer yet."""
 HARMLESS_MS = 120
 """Without quiet clients, operations that take no longer, with their wait, are no reason to hold others back.
 Only an owner knows all clients of its shards."""
@@ -212,10 +213,13 @@ class FlowControl:
     def _is_congested(self, path: Path) -> bool:
         """Whether results would wait on a link."""
         links = self._env.links
-        if path.is_own:
+        if path.owner in links.managers:
+            trips = [links.managers[path.owner].round_trip]
+        elif path.is_own and not self._has_nearby_node(path):
             trips = [links.nodes[node].round_trip for node in path.nodes if node in links.nodes]
-            return not self._has_nearby_node(path) and any(trip.queued_ms >= CONGESTED_MS for trip in trips)
-        return path.owner in links.managers and links.managers[path.owner].round_trip.queued_ms >= CONGESTED_MS
+        else:
+            return False
+        return any(trip.queued_ms >= CONGESTED_MS or trip.under_way >= CONGESTED_PINGS for trip in trips)
 
     def _hold_back(self, request: PacedRequest) -> None:
         """All shards of a very slow path look stuck."""
