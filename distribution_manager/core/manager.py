@@ -113,6 +113,8 @@ from shadowq.protocol.node_messages import (
 
 FROM_REPLICA = (Appended, Applied, *get_args(FromReplica))
 """The most frequent first."""
+STAGED_SHARDS_MIN = 8
+"""So many make their entries in one loop, and send them in another. Short loops take less CPU time."""
 UNASKED = frozenset({Sightings, Relay, Completed})
 """These do not show that the node hears this manager."""
 
@@ -238,6 +240,8 @@ class ManagerCore:
             if flow.opened:
                 flow.resume()
             shards, timers.changed = timers.changed, {}
+            for changed_owner in filter(None, map(owners.get, shards)) if len(shards) >= STAGED_SHARDS_MIN else ():
+                changed_owner.make_entries()
             for shard, sets_alarm in shards.items():
                 owner = owners.get(shard)
                 if owner is not None:
