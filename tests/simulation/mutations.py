@@ -31,7 +31,7 @@ MUTATIONS = (
     Mutation(
         "ack before fsync",
         f"{NODE}/node.py",
-        "self._pending.appended[link, message.shard] = Appended(message.shard, message.token, answer)\n",
+        "pending.appended[link, shard] = Appended(shard, message.token, answer)\n",
         "self._pending.sends.append((link, Appended(message.shard, message.token, answer)))\n",
     ),
     Mutation(

@@ -33,18 +33,24 @@ def entry(token: Token, seq: int) -> bytes:
     return encode(Entry(token.epoch, seq, NOW_MS, [Session(5, 0)], [Operation(0, seq, send)], [], token.attempt))
 
 
+def handle(to: Replica, message: Append) -> object:
+    if isinstance(answer := to.append(message, NOW), int):
+        to.commit(message, None)
+    return answer
+
+
 def replica(token: Token, *, committed: int) -> Replica:
     """A replica with three entries of this token."""
     made = Replica(ReplicaRecord(SHARD), MemoryStore("i"), 1 << 20, Losses("n"))
     assert isinstance(made.fence(Fence(SHARD, token), "i", NOW), Fenced)
     entries = [entry(token, seq) for seq in (1, 2, 3)]
-    assert made.append(Append(SHARD, token, LOG_START, entries, committed, want_results=False), NOW, None) == 3
+    assert handle(made, Append(SHARD, token, LOG_START, entries, committed, want_results=False)) == 3
     made.fence(Fence(SHARD, NEXT), "i", NOW)
     return made
 
 
 def append(to: Replica, previous: Position, *entries: bytes, commit: int = 0) -> object:
-    return to.append(Append(SHARD, NEXT, previous, list(entries), commit, want_results=False), NOW, None)
+    return handle(to, Append(SHARD, NEXT, previous, list(entries), commit, want_results=False))
 
 
 def test_logs_with_the_same_epoch_but_another_attempt_do_not_agree() -> None:
@@ -87,7 +93,7 @@ def test_a_new_owner_with_the_same_history_ends_the_quarantine() -> None:
     third = Token(9, 5)
     subject.fence(Fence(SHARD, third), "i", NOW)
     message = Append(SHARD, third, Position(7, 3, 111), [entry(third, 4)], 4, want_results=False)
-    assert subject.append(message, NOW, None) == 4
+    assert handle(subject, message) == 4
 
 
 def test_a_new_owner_does_not_end_the_quarantine_of_a_failed_state_machine() -> None:
