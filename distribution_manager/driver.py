@@ -56,7 +56,7 @@ TURN_STEPS_MAX = 24
 steps are sent in parts of about this size. The nodes then write one part while the manager prepares the next."""
 STAGED_STEPS_MIN = 4
 """With so many, all steps run first, and the core then takes their operations. Two short loops take a fifth less CPU
-time than one long one, which fits neither the processor's caches nor its branch predictor."""
+time than one long one."""
 RETURN_SHARE = 1.0
 RETURN_MS_MAX = 2
 """Clients that get an answer usually call again at once, and each entry costs the nodes a write and a sync. So a turn

@@ -105,7 +105,7 @@ class Responses:
             record.queue = call.queue_name or shortened(call.named_queue)
             record.unix_s, record.seconds = unix_s, now_s - call.began_s
             succeeded.append(call)
-        for call, response in zip(succeeded, responses, strict=True):  # apart, since system calls empty the caches
+        for call, response in zip(succeeded, responses, strict=True):  # see driver.STAGED_STEPS_MIN
             call.respond(call.request, response)
         if self.request_log is not None:
             self.request_log.add_all([call.record for call in succeeded])
