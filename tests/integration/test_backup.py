@@ -174,7 +174,7 @@ def test_a_point_in_time_has_the_messages_and_attributes_of_then(queues: Queues,
     queues.create("q", "first")
     place.backup("create")
     queues.send("q", "second")
-    time.sleep(0.3)
+    time.sleep(0.3 + SHARDS_APART_MS_MAX / 1000)  # after a checkpoint, the backup has a snapshot and not the whole log
     then = datetime.now(UTC).isoformat()
     time.sleep(0.3)
     queues.call("purge_queue", "q")
