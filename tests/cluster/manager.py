@@ -185,16 +185,18 @@ class Manager(Process):
             welcome, *messages = messages
             self.core.node_up(link.listener.name, welcome)
             self._register_node(link.listener, welcome)
-        if messages:
-            self.core.node_messages(link.listener.name, messages)
+            if not messages:
+                return
+        self.core.node_messages(link.listener.name, messages)  # without messages, a part of a frame has come
 
     def _from_manager(self, link: Connection, messages: list[Any]) -> None:
         if not link.welcomed:
             link.welcomed = True
             greeting, *messages = messages
             self.core.manager_up(greeting)
-        if messages:
-            self.core.manager_messages(link.listener.name, messages)
+            if not messages:
+                return
+        self.core.manager_messages(link.listener.name, messages)
 
     def _gather(self, link: Connection | None, messages: list[Any]) -> None:
         if link is not None and (link.welcomed or link.dialler is not self):
