@@ -81,11 +81,40 @@ class Environment:
     """
 
     __slots__ = (  # without them, CPython is slow to read more than 30 attributes
-        "__dict__", "__weakref__", "_node_clocks", "_nodes_offset_ms", "_unix_known_until_ms", "_unix_offset_ms",
-        "backoff", "commit_notices", "cpu", "cpu_running", "default_shard_bytes_max", "directory", "etcd_report",
-        "idleness", "kept_windows_bytes", "leaving_until_ms", "link_events", "links", "me", "now", "on_commit",
-        "on_traced", "random_bits", "refusals", "region", "reported", "saturations", "sealed", "sequenced_calls",
-        "timers", "transactions_under_way", "version", "work",
+        "__dict__",
+        "__weakref__",
+        "_node_clocks",
+        "_nodes_offset_ms",
+        "_unix_known_until_ms",
+        "_unix_offset_ms",
+        "backoff",
+        "commit_notices",
+        "cpu",
+        "cpu_running",
+        "default_shard_bytes_max",
+        "directory",
+        "etcd_report",
+        "idleness",
+        "kept_windows_bytes",
+        "lacks_bandwidth",
+        "leaving_until_ms",
+        "link_events",
+        "links",
+        "me",
+        "now",
+        "on_commit",
+        "on_traced",
+        "random_bits",
+        "refusals",
+        "region",
+        "reported",
+        "saturations",
+        "sealed",
+        "sequenced_calls",
+        "timers",
+        "transactions_under_way",
+        "version",
+        "work",
     )  # fmt: skip
 
     def __init__(self, me: ManagerProcess, region: str, directory: Directory, random_bits: Callable[[], int]) -> None:
@@ -113,6 +142,8 @@ class Environment:
         """The share of about the last second in which the event loop has run, or has waited for a processor."""
         self.cpu_running = 1.0
         """The same without the waiting; 1 if that is not measured."""
+        self.lacks_bandwidth = False
+        """Whether calls wait for a link, here or at another manager."""
         self.saturations: tuple[Saturation, ...] = ()
         """What this manager's clients have been waiting for since at least a second, the longest wait first."""
         self.refusals = Counter[str]()

@@ -256,12 +256,13 @@ class ManagerCore:
         return work
 
     def interleaves(self, peer: str) -> bool:
-        """Whether to fragment large frames. That takes CPU time, and helps only quiet clients on a scarce link."""
+        """Whether to fragment large frames. That takes CPU time, and helps quiet calls and acknowledgements."""
         env = self.env
         link = env.links.nodes.get(peer) or env.links.managers.get(peer)
         if link is None or link.region == env.region or env.cpu >= BUSY_CPU or env.version < versions.FRAGMENTS:
             return False
-        return self.shedding.quiet_clients.exist_beside_large_operations(env.now.monotonic_ms)
+        clients = self.shedding.quiet_clients
+        return clients.have_large_operations(env.now.monotonic_ms) and (clients.exist or env.lacks_bandwidth)
 
     def next_alarm_ms(self) -> int | None:
         """When ``alarm`` wants to be called, on the monotonic clock."""

@@ -234,11 +234,24 @@ def test_a_replica_catches_up_over_a_link_that_the_owner_does_not_fill(link, sou
     assert replication.followers["nc"].source[0] == source
 
 
-def test_huge_results_wait_for_a_lagging_nearby_replica_and_leave_it_its_link():
-    world = DrainWorld(268175)
-    world.run()
-    assert world.figures["consumers' failed calls"][0] == 0
-    assert world.figures["goodput"][0] > 0.9
+def test_consumers_of_huge_messages_keep_up_in_a_region_that_floods_the_owner():
+    assert DrainWorld(268175).run().violations == []
+
+
+@pytest.mark.parametrize(("regions", "size"), [("b", 250_000), pytest.param("bc", 1_000_000, marks=pytest.mark.slow)])
+def test_a_shadow_keeps_up_although_its_acknowledgements_share_a_link_with_a_flood(regions, size):
+    world = LoadedWorld(Capacities(link=12e6))
+    world.run_until(10)
+    quiet = world.produce("a", [0], 100, 20, 20)
+    world.run_until(12)
+    sends = [world.produce(region, [1], size, 24e6 / size, 20) for region in regions]
+    for second in range(13, 21):
+        world.run_until(second)
+        held = [node.core.replicas[world.shards[1]].machine.messages() for node in world.node_list]
+        assert (max(held) - min(held)) * size < 6e6
+    world.run_until(21)
+    assert sum(goodput(some, 14, 20) for some in sends) * size > 0.85 * 12e6
+    assert percentile(quiet, 0.99) < 3 * percentile(quiet, 0)
 
 
 def test_a_backlog_drains_from_the_nearby_shadow_faster_than_a_link_could_carry_it():

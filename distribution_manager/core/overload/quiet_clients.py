@@ -34,8 +34,8 @@ class QuietClients:
         elif len(costs) < CLIENTS_MAX:
             self.exist, costs[client] = bool(costs), cost
 
-    def exist_beside_large_operations(self, now_ms: int) -> bool:
-        return self.exist and now_ms - self.large_ms < REMEMBERED_MS
+    def have_large_operations(self, now_ms: int) -> bool:
+        return now_ms - self.large_ms < REMEMBERED_MS
 
     def review(self, now_ms: int) -> None:
         seen = {client: now_ms if cost else self._active_ms[client] for client, cost in self._costs.items()}

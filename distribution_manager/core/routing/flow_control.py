@@ -1,7 +1,7 @@
 """End-to-end flow control: an operation leaves its client's manager only when its path has room.
 
-Model: a *path* is an owner and a replica set, with all the links, processors and disks on the way. It has a congestion
-window, and a fair queue for what does not fit. So work waits where it can still be reordered, cancelled and refused.
+Model: each path (path.py) has a congestion window, and a fair queue for what does not fit. So work waits where it can
+still be reordered, cancelled and refused.
 Invariants: only an operation that no owner has taken is refused. A shard that makes no progress holds up the others
 of its path only until its operations count as stuck.
 """
@@ -9,30 +9,26 @@ of its path only until its operations count as stuck.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from itertools import takewhile
-from math import inf
 
-from distribution_manager.core.cluster.failure_detector import NodeLink
 from distribution_manager.core.cluster.manager_messages import Origin, Verdict
 from distribution_manager.core.environment import Environment
-from distribution_manager.core.limits import ADMISSION_WAIT_MS, ADMISSION_WAIT_MS_MAX
 from distribution_manager.core.overload.bottleneck import answer_wait_ms, bottleneck_of
-from distribution_manager.core.overload.congestion_window import BURST_MS, LONG_BURST_MS, CongestionWindow
-from distribution_manager.core.overload.fair_queue import RECEIVES, SENDS, STANDSTILL_MS, FairQueue, FlowId, Waiter
+from distribution_manager.core.overload.congestion_window import BURST_MS, LONG_BURST_MS
+from distribution_manager.core.overload.fair_queue import RECEIVES, SENDS, FairQueue, FlowId, Waiter
 from distribution_manager.core.overload.load_shedding import LoadShedding
 from distribution_manager.core.overload.operation_costs import OPERATION_BYTES, ReceiveSizes, priority_of, result_cost
 from distribution_manager.core.queue_config.shard_layout import is_asynchronous
+from distribution_manager.core.routing.path import CONGESTED_MS, STUCK_MS, PacedRequest, Path
 from distribution_manager.core.routing.request import Request
 from shadowq.protocol.commands import Receive, Refusal, Refused, Send, ShardKey
-from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, KIB, OPERATION_HOLD_MS
-from shadowq.protocol.saturation import Bottleneck
+from shadowq.protocol.limits import KIB
+from shadowq.protocol.saturation import LINK, Bottleneck
 
 RESERVE_BYTES = 16 * KIB
 """Beyond a full window, for the flows that have nothing waiting."""
 LARGE_RESULT_BYTES = 2 * KIB
-CONGESTED_MS, CONGESTED_PINGS = 50, 3
-"""A link is congested if pings wait so long, or so many have no answer yet."""
 HARMLESS_MS = 120
 """Without quiet clients, operations that take no longer, with their wait, are no reason to hold others back.
 Only an owner knows all clients of its shards."""
@@ -41,17 +37,10 @@ BATCHING_CPU, BATCHING_WAIT_MS, CROWDED_MS = 0.3, 500, 60_000
 managers' windows. So it stops for CROWDED_MS when one of them reports a backlog."""
 CORE_WAIT_SHARE = 0.12
 """A manager that is runnable but not running for this share of the time lacks cores."""
-STUCK_MS = 500
 STUCK_LATENCIES = 4
-"""An operation leaves the window if its path is silent, or others overtake it, for so long plus so many latencies."""
+"""An operation leaves the window if its path is silent, or others overtake it, for STUCK_MS plus so many latencies."""
 STUCK_BYTES_MAX = 64 * KIB
 """A shard with more of those gets nothing until one has ended."""
-SPARE_MS = OPERATION_HOLD_MS - ADMISSION_WAIT_MS_MAX
-SILENT_MS = HEARTBEAT_INTERVAL_MS + 50
-"""Plus the path's latency: a saturated node is silent while it works."""
-FLAPPING_MS = 10_000
-"""A node that falls silent again so soon is slow, not gone. Each time, the path's queue would pass for distance."""
-NAME_KEPT_MS, RESOURCE_KEPT_MS = 5_000, 1_000
 PATH_KEPT_MS = 600_000
 OVERLOADED = Refused(Refusal.WAITING_FULL)
 
@@ -60,93 +49,6 @@ REPLICATED, ASYNCHRONOUS, NEARBY_RESULTS = range(3)
 In one window with other operations, they would make those seem late."""
 _PathId = tuple[str, frozenset[str], int]
 """(owner, nodes, kind)"""
-
-
-class Path:
-    def __init__(
-        self, env: Environment, shedding: LoadShedding, owner: str, nodes: frozenset[str], size: float
-    ) -> None:
-        self.owner, self.nodes = owner, nodes
-        self.window = CongestionWindow(env.unix_ms, size)
-        self.queue = FairQueue[PacedRequest](shedding.waiting_calls)
-        self.reserve_used = 0
-        self.used_ms = self.passed_ms = env.now.monotonic_ms
-        """When the last acknowledgement came, and when its operation was sent."""
-        self.large_used_ms = self.large_passed_ms = self.used_ms
-        """The same for operations beyond the reserve. On a link, small ones overtake them."""
-        self.still_ms = self.used_ms
-        """When it last stood still, idle or in an outage."""
-        self.slow_ms = -inf
-        """When its operations last got through, but were very late."""
-        self.stuck_ms = -inf
-        """When a shard was last held back. What has waited since is paced: as one entry, it might get stuck again."""
-        self.is_own = owner == env.me.manager
-        self.has_alarm = False
-        self.bottleneck = shedding.cpu
-        self._named_ms = 0
-        self._heard: set[str] = set()
-        self._silent_ms: dict[str, int] = {}
-        """When each node last fell silent."""
-
-    @property
-    def latency_ms(self) -> int:
-        return max(self.large_latency_ms, self.used_ms - max(self.passed_ms, self.still_ms))
-
-    @property
-    def large_latency_ms(self) -> int:
-        """0 unless a large operation has lately been acknowledged."""
-        took_ms = self.large_used_ms - max(self.large_passed_ms, self.still_ms)
-        return took_ms if self.used_ms - self.large_used_ms < 2 * took_ms else 0
-
-    def note_pace(self, now_ms: int) -> None:
-        if now_ms - self.used_ms >= STANDSTILL_MS:
-            self.still_ms = now_ms
-        elif self.latency_ms >= STUCK_MS + min(self.window.base_ms, STUCK_MS):
-            self.slow_ms = now_ms
-
-    def note_silences(self, links: Mapping[str, NodeLink], now_ms: int) -> None:
-        since_ms = now_ms - SILENT_MS - self.latency_ms
-        heard = {node for node in self.nodes if node in links and links[node].heard_ms > since_ms}
-        for node in self._heard - heard if heard else ():
-            if now_ms - self._silent_ms.get(node, -inf) >= FLAPPING_MS:
-                self.window.forget_base()
-            self._silent_ms[node] = now_ms
-        self._heard = heard
-
-    def would_expire(self, request: Request, now_ms: int) -> bool:
-        """Whether it has waited so long for a slow path that a refusal is better than an unknown outcome."""
-        if self.slow_ms < request.arrived_ms:
-            return False
-        waited_ms = now_ms - max(request.arrived_ms, self.still_ms)
-        return waited_ms >= ADMISSION_WAIT_MS and request.expires_ms - now_ms < SPARE_MS + self.latency_ms
-
-    def name(self, found: Bottleneck, now_ms: int) -> None:
-        """Links or nodes that are equally busy would take turns, and so restart alerts and counts.
-
-        The first guesses of a backlog are often wrong, and are kept for less.
-        """
-        kept_ms = NAME_KEPT_MS if found.resource == self.bottleneck.resource else RESOURCE_KEPT_MS
-        if found == self.bottleneck or now_ms - self._named_ms >= min(kept_ms, self._named_ms - self.queue.since_ms):
-            self.bottleneck, self._named_ms = found, now_ms
-
-
-class PacedRequest(Request, kw_only=True):
-    """With a ``path``, it waits there (``waiter``), or is in flight since ``sent_ms``."""
-
-    path: Path | None = None
-    waiter: Waiter[PacedRequest] | None = None
-    cost: int = 0
-    sent_ms: int = 0
-    queued_ms: int = 0
-    of_window: int = 0
-    of_reserve: int = 0
-
-    @property
-    def excused_ms(self) -> int:
-        """Its waits for paths that were moving. An outage is no queue."""
-        if self.waiter is None or self.path is None:
-            return self.queued_ms
-        return self.queued_ms + max(0, self.path.used_ms - self.waiter.since_ms)
 
 
 class FlowControl:
@@ -182,10 +84,8 @@ class FlowControl:
             path, cost = None, self._meter(request, command)
             request.unmetered, request.wait_until_ms = False, request.arrived_ms
         elif request.size_bytes:
-            path, cost = (
-                self._known.get(shard),
-                OPERATION_BYTES * (1 + len(request.origin.bundled)) + request.size_bytes,
-            )
+            path = self._known.get(shard)
+            cost = OPERATION_BYTES * (1 + len(request.origin.bundled)) + request.size_bytes
         else:
             request.unmetered = type(command) is Receive
             self._dispatch(request)
@@ -206,20 +106,9 @@ class FlowControl:
     def _meter(self, request: PacedRequest, command: Receive) -> int:
         """Returns its cost. It may ask for fewer messages, unless an owner may have had it."""
         sizes, shard = self.receive_sizes, request.shard
-        if _is_refusable(request) and not sizes.are_nearby(shard) and self._is_congested(self._path_of(request)):
+        if _is_refusable(request) and not sizes.are_nearby(shard) and self._path_of(request).is_congested(self._env):
             request.command = command = sizes.shortened(shard, command)
         return sizes.cost_of(shard, command)
-
-    def _is_congested(self, path: Path) -> bool:
-        """Whether results would wait on a link."""
-        links = self._env.links
-        if path.owner in links.managers:
-            trips = [links.managers[path.owner].round_trip]
-        elif path.is_own and not self._has_nearby_node(path):
-            trips = [links.nodes[node].round_trip for node in path.nodes if node in links.nodes]
-        else:
-            return False
-        return any(trip.queued_ms >= CONGESTED_MS or trip.under_way >= CONGESTED_PINGS for trip in trips)
 
     def _hold_back(self, request: PacedRequest) -> None:
         """All shards of a very slow path look stuck."""
@@ -296,7 +185,7 @@ class FlowControl:
     def received(self, request: PacedRequest, size_bytes: int, asked: int, got: int, *, is_forwarded: bool) -> None:
         """Before ``leave``."""
         is_metered = request.shard in self.receive_sizes
-        is_nearby = is_metered and not is_forwarded and self._has_nearby_node(self._path_of(request))
+        is_nearby = is_metered and not is_forwarded and self._path_of(request).has_nearby_node(self._env)
         request.cost = result_cost(size_bytes, is_nearby)
         if asked and (is_metered or size_bytes >= LARGE_RESULT_BYTES):
             link = self._env.links.managers.get(request.forwarded_to)
@@ -305,12 +194,6 @@ class FlowControl:
                 self.receive_sizes.hear_result(request.shard, size_bytes, asked, got, is_nearby)
             else:
                 self.receive_sizes.pop(request.shard, None)
-
-    def _has_nearby_node(self, path: Path) -> bool:
-        """Otherwise an owner's own results come from another region."""
-        links, since_ms = self._env.links.nodes, self._env.now.monotonic_ms - STUCK_MS
-        linked = (links[node] for node in path.nodes if node in links)
-        return any(link.region == self._env.region and link.heard_ms > since_ms for link in linked)
 
     def leave(self, path: Path, request: PacedRequest, acknowledged: bool) -> None:
         """The request has ended, or has to find another way."""
@@ -410,6 +293,9 @@ class FlowControl:
             elif not path.window.flight and now_ms - path.used_ms > PATH_KEPT_MS:
                 del self._paths[key]
                 self._known.clear()
+        scarce = [one.bottleneck for one in (*env.saturations, *env.links.saturations())]
+        scarce += [path.bottleneck for path in self._paths.values() if path.queue.flows]
+        env.lacks_bandwidth = any(one.resource == LINK for one in scarce)
 
     def _shed(self, path: Path, now_ms: int) -> None:
         shed = [self._dequeued(waiter.item) for waiter in path.queue.shed(now_ms)]

@@ -29,7 +29,7 @@ from distribution_manager.core.overload.load_shedding import LoadShedding
 from distribution_manager.core.overload.operation_costs import OPERATION_BYTES, held_bytes, size_of
 from distribution_manager.core.overload.waiting_limits import COUNTED_BYTES_MIN, WaitingBytes
 from distribution_manager.core.queue_config.shard_layout import further_shards
-from distribution_manager.core.routing.flow_control import FlowControl, PacedRequest
+from distribution_manager.core.routing.flow_control import FlowControl
 from distribution_manager.core.routing.nearby_replica import (
     AVOIDED_MS,
     HEARD_MS,
@@ -38,6 +38,7 @@ from distribution_manager.core.routing.nearby_replica import (
     nearby_replica,
 )
 from distribution_manager.core.routing.paced_retries import PacedRetries
+from distribution_manager.core.routing.path import PacedRequest
 from distribution_manager.core.routing.request import Request
 from shadowq.protocol import versions
 from shadowq.protocol.commands import (

@@ -25,7 +25,6 @@ from distribution_manager.core.shard.follower_progress import Follower, Follower
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.limits import KIB, MIB
 from shadowq.protocol.node_messages import Append, Appended, Fence, Fenced, Gap, Learn, Position, Token
-from shadowq.protocol.saturation import LINK
 
 AWAY_WINDOW_BYTES_MAX = 2 * MIB
 """The window for a replica that is out of reach. If it needs older entries when it returns, it copies from a node."""
@@ -254,12 +253,11 @@ class Replication:
         last_source, matched_then = follower.source
         useless = last_source if matched_then == follower.matched else ""
         env = self._env
-        lacks_bandwidth = any(one.bottleneck.resource == LINK for one in (*env.saturations, *env.links.saturations()))
 
         def rank(other: Follower) -> tuple[bool, bool, int, float]:
             link = env.links.nodes.get(other.node)
             is_elsewhere = link is not None and link.region != env.region
-            spares_link = lacks_bandwidth and is_elsewhere and other.matched >= self.commit_seq
+            spares_link = env.lacks_bandwidth and is_elsewhere and other.matched >= self.commit_seq
             return other.node != useless, spares_link, other.matched, -env.distance_ms(other.node)
 
         others = (other for other in self.followers.values() if other is not follower and self._can_be_source(other))

@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from distribution_manager.core.routing.flow_control import NAME_KEPT_MS, RESOURCE_KEPT_MS, Path
+from distribution_manager.core.routing.path import NAME_KEPT_MS, RESOURCE_KEPT_MS, Path
 from shadowq.protocol.saturation import DISK, LINK, Bottleneck
 
 
