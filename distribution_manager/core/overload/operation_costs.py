@@ -101,7 +101,8 @@ class ReceiveSizes(dict[ShardKey, _Expected]):
 
     def shortened(self, shard: ShardKey, command: Receive) -> Receive:
         """For a congested link. The calls that a bundle loses run alone, as when it finds too few messages."""
-        count = max(1, int(CONGESTED_RESULT_BYTES_MAX / max(1, self[shard].message_bytes)))
+        size_bytes, message_bytes, _ = self[shard]
+        count = max(1, int(CONGESTED_RESULT_BYTES_MAX / max(1, size_bytes, message_bytes)))
         if count >= command.max_messages:
             return command
         return replace(command, max_messages=count, calls=command.calls[: count * FINGERPRINT_BYTES])
