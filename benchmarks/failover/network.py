@@ -123,7 +123,7 @@ class Network:
             self._loss = multiprocessing.RawArray("d", len(WAYS))
             self._gray = [multiprocessing.RawArray("i", len(Gray())) for _ in WAYS]
             self._is_gray = multiprocessing.RawValue("b", False)
-            self._bytes_per_s = multiprocessing.RawValue("d", math.inf)
+            self._bytes_per_s = multiprocessing.RawArray("d", [math.inf] * len(WAYS))
             carrier = multiprocessing.get_context("fork").Process(target=self._carry, args=(devices,))
             carrier.start()
             self._stack.callback(carrier.join)
@@ -144,9 +144,11 @@ class Network:
             shared[:] = ways.get(way, Gray())
         self._is_gray.value = bool(ways)
 
-    def limit(self, bytes_per_s: float) -> None:
-        """From now on each way carries at most so much, for all its connections together."""
-        self._bytes_per_s.value = bytes_per_s
+    def limit(self, bytes_per_s: float, site: str = "") -> None:
+        """From now on each way, or each of this site, carries at most so much, for all its connections together."""
+        for place, way in enumerate(WAYS):
+            if not site or site in way:
+                self._bytes_per_s[place] = bytes_per_s
 
     @contextlib.contextmanager
     def at(self, site: str) -> Iterator[None]:
@@ -202,7 +204,7 @@ class Network:
                     if way is not None:
                         if random.random() < self._loss[way] or busy_until_s[way] > sent_s + BUFFER_S_MAX:
                             continue
-                        sent_s = max(sent_s, busy_until_s[way]) + len(packet) / self._bytes_per_s.value
+                        sent_s = max(sent_s, busy_until_s[way]) + len(packet) / self._bytes_per_s[way]
                         busy_until_s[way] = sent_s
                     heapq.heappush(under_way, (sent_s + delay_s, next(order), outlet, packet))
             while under_way and under_way[0][0] <= time.monotonic():

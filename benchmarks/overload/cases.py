@@ -41,6 +41,8 @@ Scarce = Callable[[Testbed], Load]
 def link(bed: Testbed, home: str = HOME) -> Load:
     load, bytes_per_s = bed.start(body_bytes=250_000, home=home), bed.settings.link_mbit * 1e6 / 8
     bed.network.limit(bytes_per_s)
+    if bed.settings.thin_mbit:
+        bed.network.limit(bed.settings.thin_mbit * 1e6 / 8, "c")
     return replace(load, per_s=bytes_per_s / load.body_bytes)
 
 

@@ -37,9 +37,11 @@ class Settings:
 
     seconds: float
     link_mbit: float
+    thin_mbit: float | None
     disk_mb: float
     cpu_share: float
     clients: str | None
+    quiet_in: str | None
     queues: int | None
     body_bytes: int | None
     batch: int
@@ -107,7 +109,7 @@ class Testbed:
 
         def goodput(count: int, seconds: float) -> float:
             probe = replace(load, callers=count, seconds=seconds)
-            loads = [probe, _quiet_beside(probe), *self._consumers_of(probe)]
+            loads = [probe, self._quiet_beside(probe), *self._consumers_of(probe)]
             return goodput_per_s(offer(self.network, loads)[0], seconds)
 
         peak = goodput(max(callers, key=lambda count: goodput(count, self.probe_s / 2)), self.probe_s)
@@ -117,7 +119,7 @@ class Testbed:
 
     def measure(self, load: Load, meanwhile: Callable[[], None] | None = None, *, lasts_s: float = 0.0) -> Measurement:
         """The quiet queue alone, and then beside the load. ``lasts_s``: if the load's effect outlasts its arrivals."""
-        quiet = replace(_quiet_beside(load), seconds=lasts_s or load.seconds, lead_s=self.probe_s)
+        quiet = replace(self._quiet_beside(load), seconds=lasts_s or load.seconds, lead_s=self.probe_s)
         before = self._counts(load)
         loud, calls, *consumers = offer(self.network, [load, quiet, *self._consumers_of(load)], meanwhile)
         self.processes.check()
@@ -133,6 +135,10 @@ class Testbed:
             managers = (self.processes.pid(region, "manager") for region in REGIONS)
             measured.manager_peak_bytes = max(map(peak_resident_bytes, managers))
         return measured
+
+    def _quiet_beside(self, load: Load) -> Load:
+        site = self.settings.quiet_in or load.site
+        return Load(load.client, site, (QUIET_QUEUE,), load.seconds, QUIET_PER_S, signer=load.signer)
 
     def _consumers_of(self, load: Load) -> list[Load]:
         count, site = self.settings.consumers, self.settings.consumers_in or load.site
@@ -159,10 +165,6 @@ class Testbed:
             time.sleep(SETTLE_S)
             wait_until(self.processes, count)
         return seen[-1]
-
-
-def _quiet_beside(load: Load) -> Load:
-    return Load(load.client, load.site, (QUIET_QUEUE,), load.seconds, QUIET_PER_S, signer=load.signer)
 
 
 def call_each_queue(load: Load, operation: str, **fields: object) -> list[Json]:
