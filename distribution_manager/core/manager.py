@@ -58,6 +58,7 @@ from distribution_manager.core.health.queue_availability import Judge
 from distribution_manager.core.limits import BALANCE_AFTER_MS_DEFAULT, HEAL_AFTER_MS_DEFAULT, SWEEP_INTERVAL_MS
 from distribution_manager.core.metadata.etcd_cache import Directory
 from distribution_manager.core.outbox_delivery import deliver
+from distribution_manager.core.overload.congestion_window import LARGE_BYTES
 from distribution_manager.core.overload.cpu_scheduler import CpuScheduler
 from distribution_manager.core.overload.load_shedding import LoadShedding
 from distribution_manager.core.ownership import Ownership
@@ -255,14 +256,16 @@ class ManagerCore:
         work, self.env.work = self.env.work, Work()
         return work
 
-    def interleaves(self, peer: str) -> bool:
-        """Whether to fragment large frames. That takes CPU time, and helps quiet calls and acknowledgements."""
-        env = self.env
-        link = env.links.nodes.get(peer) or env.links.managers.get(peer)
-        if link is None or link.region == env.region or env.cpu >= BUSY_CPU or env.version < versions.FRAGMENTS:
+    def interleaves(self, peer: str, frame_bytes: float) -> bool:
+        """Whether to pace such a frame. That takes CPU time, and helps quiet calls and acknowledgements."""
+        env, clients, now_ms = self.env, self.shedding.quiet_clients, self.env.now.monotonic_ms
+        if not (clients.exist or env.lacks_bandwidth) or env.cpu >= BUSY_CPU or env.version < versions.FRAGMENTS:
             return False
-        clients = self.shedding.quiet_clients
-        return clients.have_large_operations(env.now.monotonic_ms) and (clients.exist or env.lacks_bandwidth)
+        link = env.links.nodes.get(peer) or env.links.managers.get(peer)
+        if link is None or link.region == env.region:
+            return False
+        is_thin = peer in env.links.nodes and now_ms < env.links.credits[peer].thin_until_ms
+        return is_thin or (frame_bytes >= LARGE_BYTES and clients.have_large_operations(now_ms))
 
     def next_alarm_ms(self) -> int | None:
         """When ``alarm`` wants to be called, on the monotonic clock."""

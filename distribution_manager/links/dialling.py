@@ -14,6 +14,7 @@ import logging
 from collections import deque
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass, field
+from functools import partial
 from http import HTTPStatus
 from typing import Generic, TypeVar
 
@@ -110,7 +111,7 @@ class Dialler(Generic[Out, In, Own, Welcome]):
     on_messages: Callable[[str, list[In]], None]
     on_down: Callable[[str], None]
     cluster_version: Callable[[], int] = lambda: OLDEST
-    interleaves: Callable[[str], bool] = lambda _: False
+    interleaves: Callable[[str, float], bool] = lambda *_: False
     on_packet_limit: Callable[[str, int], None] | None = None
     """A peer's TLS handshake fails because packets over so many bytes are lost."""
 
@@ -222,7 +223,9 @@ class Dialler(Generic[Out, In, Own, Welcome]):
         loop = asyncio.get_running_loop()
         start_s = loop.time()
         socket = dialled.socket
-        link = InterleavingWriter(socket, self._encode, self.settings.waiting_bytes_max, lambda: self.interleaves(peer))
+        link = InterleavingWriter(
+            socket, self._encode, self.settings.waiting_bytes_max, partial(self.interleaves, peer)
+        )
         self._links[peer] = link
         self._last_warnings.pop(peer, None)
         self.wrong_releases.pop(peer, None)

@@ -24,7 +24,7 @@ from shadowq.protocol.node_messages import Append, Ask, Confirm, Delegate, Inspe
 
 M = TypeVar("M")
 
-LARGE_FRAME_BYTES = 64 * KIB
+PACED_FRAME_BYTES_MIN = 4 * KIB
 OVERTAKING_BYTES_MAX = 32 * KIB
 """In a row. Each fragment renews as much of this as it carries."""
 SEARCHED_MAX = 256
@@ -55,10 +55,10 @@ class _Waiting:
 
 
 class Interleaver(Generic[M]):
-    """``is_wanted``: whether frames should be fragmented now. ``write`` sends a frame."""
+    """``is_wanted``: whether a frame of so many bytes should wait here now. ``write`` sends a frame."""
 
     def __init__(
-        self, encode: Callable[[list[M]], bytes], write: Callable[[bytes], None], is_wanted: Callable[[], bool]
+        self, encode: Callable[[list[M]], bytes], write: Callable[[bytes], None], is_wanted: Callable[[float], bool]
     ) -> None:
         self.window = FragmentWindow()
         self._encode, self._write, self._is_wanted = encode, write, is_wanted
@@ -68,7 +68,7 @@ class Interleaver(Generic[M]):
 
     def takes(self, messages: list[M], frame: bytes) -> bool:
         """If so, call ``advance``. Otherwise, write their ``frame``."""
-        if not self._waiting and (len(frame) < LARGE_FRAME_BYTES or not self._is_wanted()):
+        if not self._waiting and (len(frame) < PACED_FRAME_BYTES_MIN or not self._is_wanted(len(frame))):
             return False
         for stream, group in groupby(messages, _stream_of):
             some = list(group)
@@ -82,7 +82,7 @@ class Interleaver(Generic[M]):
 
     def advance(self, now_s: float) -> float:
         """Writes what is due. Returns when to call it again, unless an acknowledgement comes before."""
-        if self._waiting_bytes > WAITING_BYTES_MAX or not self._is_wanted():
+        if self._waiting_bytes > WAITING_BYTES_MAX or not self._is_wanted(inf):
             self._flush(now_s)
         self._overtake()
         while self._waiting and self.window.due_s <= now_s:

@@ -20,7 +20,7 @@ class InterleavingWriter(FrameWriter[M]):
         socket: LinkSocket,
         encode: Callable[[list[M]], bytes],
         waiting_bytes_max: int,
-        is_wanted: Callable[[], bool],
+        is_wanted: Callable[[float], bool],
     ) -> None:
         super().__init__(socket, encode, waiting_bytes_max)
         self._interleaver = Interleaver(encode, self._write, is_wanted)

@@ -35,6 +35,8 @@ OWN_DELAY_MS = 150
 BASE_KEPT_MS = 5_000
 """With the least window, a full link is drained this often: a longer route would look like a queue for ever."""
 CONGESTION_KEPT_MS = 2 * HEARTBEAT_INTERVAL_MS
+THIN_BYTES, THIN_KEPT_MS = 2 * CREDIT_BYTES_MIN, 10_000
+"""A congested link is *thin* until it fits a larger window. A few pieces are a long queue there."""
 
 assert 2 * PIECE_BYTES < CREDIT_BYTES_MIN < CREDIT_BYTES_FIRST < CREDIT_BYTES_MAX
 
@@ -58,7 +60,7 @@ class LinkCredit:
         self.sent_bytes = self._pinged_bytes = self._arrived_bytes = 0
         self.unchecked_bytes = PIECE_BYTES
         self.waiting: OrderedDict[ShardKey, None] = OrderedDict()
-        self.congested_until_ms = 0
+        self.congested_until_ms = self.thin_until_ms = 0
         self._window_bytes = self._limit_bytes = CREDIT_BYTES_FIRST
         self._piece_bytes = 0
         self._pings: deque[_OpenPing] = deque()
@@ -128,10 +130,12 @@ class LinkCredit:
         self._window_bytes = max(self._window_bytes, fitting_bytes)
         if took_ms > target_ms and ping.in_flight_bytes - new_bytes >= PIECE_BYTES:
             self._window_bytes -= (self._window_bytes - fitting_bytes) * new_bytes // (2 * ping.in_flight_bytes)
-            self.congested_until_ms = now_ms + CONGESTION_KEPT_MS
+            self.congested_until_ms, self.thin_until_ms = now_ms + CONGESTION_KEPT_MS, now_ms + THIN_KEPT_MS
             is_starved = self.waiting and self._window_bytes < CREDIT_BYTES_MIN + PIECE_BYTES
             if is_starved and self._drain_to_bytes is None and now_ms - self._drained_ms >= BASE_KEPT_MS:
                 self._drain_to_bytes = self._pinged_bytes
+        if fitting_bytes > THIN_BYTES:
+            self.thin_until_ms = 0
 
     def _limit_to(self, limit_bytes: int) -> None:
         self._limit_bytes = limit_bytes

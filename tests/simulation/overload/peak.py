@@ -101,7 +101,4 @@ class PeakWorld(LoadedWorld):
             "takeovers": (sum(record.epoch for record in self.records().values()) - sum(epochs), 0, 0),
         }
         self.figures |= self._further_figures(calm, quiet, loud)
-        found = self.figures.items()
-        wrong = [(name, f"{value:.2f} in {peak}") for name, (value, least, most) in found if not least <= value <= most]
-        counts = statuses.total(), statuses["ok"], 0, 0, 0, 0, 0, {f"scarce {peak.resource}": 1}, self.loop.steps
-        return Report(self.plan.seed, "invalid" if wrong else "valid", wrong, self.now_s, *counts)
+        return self.judged(self.figures, statuses, peak.resource, peak)

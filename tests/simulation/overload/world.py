@@ -1,9 +1,10 @@
-"""Open-loop clients on a cluster with costs. Region ``a`` owns all queues."""
+"""Open-loop clients on a cluster with costs. Region ``a`` owns all queues, unless ``owners`` says otherwise."""
 
 from __future__ import annotations
 
 import gc
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import count
 from typing import Any
@@ -17,6 +18,7 @@ from tests.cluster.loop import MS, SECOND
 from tests.cluster.manager import Manager
 from tests.simulation.outages.script import REGIONS, Script, line_plan
 from tests.simulation.overload.costs import Capacities, CostlyWorld
+from tests.simulation.world import Report
 
 
 class Call(msgspec.Struct):
@@ -47,12 +49,21 @@ class LoadedWorld(CostlyWorld):
     """Times count from the moment at which the queues exist. ``trip_ms``: None for regions on a line."""
 
     def __init__(
-        self, capacities: Capacities, queues: int = 2, trip_ms: int | None = 40, tracing: bool = False, **plan: Any
+        self,
+        capacities: Capacities,
+        queues: int = 2,
+        trip_ms: int | None = 40,
+        tracing: bool = False,
+        *,
+        owners: Sequence[str] = (),
+        **plan: Any,
     ) -> None:
         gc.collect()  # an earlier world holds gigabytes in few objects, so the collector would not run
         if trip_ms is not None:
             plan["latency_us"] = {a: {b: 100 if a == b else trip_ms * MS // 2 for b in REGIONS} for a in REGIONS}
         super().__init__(line_plan(queues=queues, codec=True, **plan), capacities, tracing)
+        for queue, owner in zip(self.plan.queues, owners, strict=False):
+            queue["attributes"] = {"PreferredPrimaryRegion": owner}
         self.start_cluster()
         Script._create_queues(self, None)
         self.loop.run(self.loop.now_us + self.random.randrange(2 * SECOND, 4 * SECOND))
@@ -70,6 +81,13 @@ class LoadedWorld(CostlyWorld):
     def stored(self) -> int:
         held = (sum(one.machine.messages() for one in node.core.replicas.values()) for node in self.node_list)
         return max(held) - self._held_before
+
+    def judged(self, figures: dict, statuses: Counter, resource: str, mix: object) -> Report:
+        """``figures``: each with its least and its greatest value."""
+        found = figures.items()
+        wrong = [(name, f"{value:.2f} in {mix}") for name, (value, least, most) in found if not least <= value <= most]
+        counts = statuses.total(), statuses["ok"], 0, 0, 0, 0, 0, {f"scarce {resource}": 1}, self.loop.steps
+        return Report(self.plan.seed, "invalid" if wrong else "valid", wrong, self.now_s, *counts)
 
     def call(self, region: str, key: str, queue: int, command: Command, then: Callable[[Any], None] = id) -> Call:
         manager, call = self.managers[f"m{region}"], Call(queue, self.now_s)

@@ -31,7 +31,7 @@ def append(shard, size, number=0):
 
 class Link:
     def __init__(self, bytes_per_s=2e6):
-        self.sender = interleaving.Interleaver(encode_frame, self._write, lambda: self.is_wanted)
+        self.sender = interleaving.Interleaver(encode_frame, self._write, lambda _: self.is_wanted)
         self.is_wanted, self.bytes_per_s, self.trip_s = True, bytes_per_s, lambda: 0.04
         self.now_s = self.free_s = self.return_s = self.written_bytes = 0
         self.arrived, self.acks, self._reassembly = [], deque(), fragments.Reassembly()
