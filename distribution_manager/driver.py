@@ -117,7 +117,7 @@ class ManagerDriver:
                 manager_asks=self._manager_asks,
                 manager_hung_up=self._manager_hung_up,
                 cluster_version=self._cluster_version,
-                interleaves=self.core.interleaves,
+                pacing=self.core.pacing,
             ),
         )
         self.coordination = coordination

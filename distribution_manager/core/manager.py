@@ -256,16 +256,17 @@ class ManagerCore:
         work, self.env.work = self.env.work, Work()
         return work
 
-    def interleaves(self, peer: str, frame_bytes: float) -> bool:
-        """Whether to pace such a frame. That takes CPU time, and helps quiet calls and acknowledgements."""
+    def pacing(self, peer: str, frame_bytes: float) -> float | None:
+        """The link's base round trip in seconds, if such a frame is to be paced: docs/design/link-interleaving.md."""
         env, clients, now_ms = self.env, self.shedding.quiet_clients, self.env.now.monotonic_ms
         if not (clients.exist or env.lacks_bandwidth) or env.cpu >= BUSY_CPU or env.version < versions.FRAGMENTS:
-            return False
+            return None
         link = env.links.nodes.get(peer) or env.links.managers.get(peer)
-        if link is None or link.region == env.region:
-            return False
+        if link is None or link.region == env.region or not link.round_trip.samples:
+            return None
         is_thin = peer in env.links.nodes and now_ms < env.links.credits[peer].thin_until_ms
-        return is_thin or (frame_bytes >= LARGE_BYTES and clients.have_large_operations(now_ms))
+        is_large = frame_bytes >= LARGE_BYTES and clients.have_large_operations(now_ms)
+        return link.round_trip.least_ms / 1000 if env.lacks_bandwidth or is_thin or is_large else None
 
     def next_alarm_ms(self) -> int | None:
         """When ``alarm`` wants to be called, on the monotonic clock."""

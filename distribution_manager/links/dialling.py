@@ -111,7 +111,7 @@ class Dialler(Generic[Out, In, Own, Welcome]):
     on_messages: Callable[[str, list[In]], None]
     on_down: Callable[[str], None]
     cluster_version: Callable[[], int] = lambda: OLDEST
-    interleaves: Callable[[str, float], bool] = lambda *_: False
+    pacing: Callable[[str, float], float | None] = lambda *_: None
     on_packet_limit: Callable[[str, int], None] | None = None
     """A peer's TLS handshake fails because packets over so many bytes are lost."""
 
@@ -223,9 +223,7 @@ class Dialler(Generic[Out, In, Own, Welcome]):
         loop = asyncio.get_running_loop()
         start_s = loop.time()
         socket = dialled.socket
-        link = InterleavingWriter(
-            socket, self._encode, self.settings.waiting_bytes_max, partial(self.interleaves, peer)
-        )
+        link = InterleavingWriter(socket, self._encode, self.settings.waiting_bytes_max, partial(self.pacing, peer))
         self._links[peer] = link
         self._last_warnings.pop(peer, None)
         self.wrong_releases.pop(peer, None)

@@ -56,6 +56,14 @@ class FragmentWindow:
         """Of the next fragment. An acknowledgement may make it earlier."""
         return min(self._paced_s if self._flight_bytes < self._size else inf, self._sent_s + PAUSE_S_MAX)
 
+    @property
+    def _delay_s(self) -> float:
+        return max(DELAY_S, DELAY_SHARE * (self._least_s + self._foreign_s))
+
+    def hear_distance(self, trip_s: float) -> None:
+        """Pacing may begin behind a queue, which would pass for distance."""
+        self._least_s = min(self._least_s, trip_s + BURST_S)
+
     def sent(self, size_bytes: int, now_s: float) -> None:
         self._flight_bytes += size_bytes
         self._unacknowledged.append((now_s, size_bytes))
@@ -75,8 +83,7 @@ class FragmentWindow:
             self._begin_period(now_s)
         self._least_s = min(self._least_s, trip_s)
         self._returns_s.append(self._wait_on_return_s(arrived_s - sent_s, trip_s - self._least_s))
-        base_s = self._least_s + self._foreign_s
-        delay_s = max(DELAY_S, DELAY_SHARE * base_s)
+        base_s, delay_s = self._least_s + self._foreign_s, self._delay_s
         self._trips_s.append(trip_s)
         late_s = min(self._trips_s) - base_s - delay_s
         self._ramps_up = trip_s < self._least_s + delay_s / 4
@@ -98,6 +105,9 @@ class FragmentWindow:
 
     def _begin_period(self, now_s: float) -> None:
         late_s = self._late_byte_s / max(1, self._period_bytes)
-        self._foreign_s = self._foreign_s + late_s + DELAY_S if late_s > DELAY_S / 8 else FOREIGN_KEPT * self._foreign_s
+        if late_s > DELAY_S / 8:
+            self._foreign_s += (1 + DELAY_SHARE) * late_s + self._delay_s
+        else:
+            self._foreign_s *= FOREIGN_KEPT
         self._bytes_per_s = self._period_bytes / PERIOD_S
         self._period_ends_s, self._period_bytes, self._late_byte_s = now_s + PERIOD_S, 0, 0.0

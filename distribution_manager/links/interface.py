@@ -31,7 +31,7 @@ class LinkEvents:
     manager_asks: Callable[[ConnectionId, list[ManagerMessage]], None]
     manager_hung_up: Callable[[ConnectionId], None]
     cluster_version: Callable[[], int]
-    interleaves: Callable[[str, float], bool]
+    pacing: Callable[[str, float], float | None]
     """Whether large frames for this peer should leave in fragments: see interleaving.py."""
 
 

@@ -23,6 +23,8 @@ from shadowq.protocol.limits import KIB, MIB
 from shadowq.protocol.node_messages import Append, Ask, Confirm, Delegate, Inspect, Ping, Pulse, RememberAges
 
 M = TypeVar("M")
+Pacing = Callable[[float], float | None]
+"""The link's base round trip in seconds, if a frame of so many bytes should wait here now."""
 
 PACED_FRAME_BYTES_MIN = 4 * KIB
 OVERTAKING_BYTES_MAX = 32 * KIB
@@ -55,21 +57,21 @@ class _Waiting:
 
 
 class Interleaver(Generic[M]):
-    """``is_wanted``: whether a frame of so many bytes should wait here now. ``write`` sends a frame."""
+    """``write`` sends a frame."""
 
-    def __init__(
-        self, encode: Callable[[list[M]], bytes], write: Callable[[bytes], None], is_wanted: Callable[[float], bool]
-    ) -> None:
+    def __init__(self, encode: Callable[[list[M]], bytes], write: Callable[[bytes], None], pacing: Pacing) -> None:
         self.window = FragmentWindow()
-        self._encode, self._write, self._is_wanted = encode, write, is_wanted
+        self._encode, self._write, self._pacing = encode, write, pacing
         self._waiting: deque[_Waiting] = deque()
         self._waiting_bytes = 0
         self._overtaking_bytes = OVERTAKING_BYTES_MAX
 
     def takes(self, messages: list[M], frame: bytes) -> bool:
         """If so, call ``advance``. Otherwise, write their ``frame``."""
-        if not self._waiting and (len(frame) < PACED_FRAME_BYTES_MIN or not self._is_wanted(len(frame))):
-            return False
+        if not self._waiting:
+            if len(frame) < PACED_FRAME_BYTES_MIN or (trip_s := self._pacing(len(frame))) is None:
+                return False
+            self.window.hear_distance(trip_s)
         for stream, group in groupby(messages, _stream_of):
             some = list(group)
             encoded = frame if len(some) == len(messages) else self._encode(some)
@@ -82,7 +84,7 @@ class Interleaver(Generic[M]):
 
     def advance(self, now_s: float) -> float:
         """Writes what is due. Returns when to call it again, unless an acknowledgement comes before."""
-        if self._waiting_bytes > WAITING_BYTES_MAX or not self._is_wanted(inf):
+        if self._waiting_bytes > WAITING_BYTES_MAX or self._pacing(inf) is None:
             self._flush(now_s)
         self._overtake()
         while self._waiting and self.window.due_s <= now_s:

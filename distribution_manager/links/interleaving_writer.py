@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from math import inf
 
-from distribution_manager.links.interleaving import Interleaver, M
+from distribution_manager.links.interleaving import Interleaver, M, Pacing
 from shadowq.net.frame_writer import FrameWriter
 from shadowq.net.link_socket import LinkSocket
 
@@ -20,10 +20,10 @@ class InterleavingWriter(FrameWriter[M]):
         socket: LinkSocket,
         encode: Callable[[list[M]], bytes],
         waiting_bytes_max: int,
-        is_wanted: Callable[[float], bool],
+        pacing: Pacing,
     ) -> None:
         super().__init__(socket, encode, waiting_bytes_max)
-        self._interleaver = Interleaver(encode, self._write, is_wanted)
+        self._interleaver = Interleaver(encode, self._write, pacing)
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         socket.on_fragment_ack = self._acknowledged

@@ -14,6 +14,7 @@ from pathlib import Path
 from tests.simulation.gray.world import gray_world
 from tests.simulation.overload.drain import DrainWorld
 from tests.simulation.overload.peak import PeakWorld
+from tests.simulation.overload.tenants import TenantsWorld
 from tests.simulation.plan import make_plan
 from tests.simulation.world import Report, World
 
@@ -23,7 +24,7 @@ YOUNG_OBJECTS_MAX = 200_000
 
 
 def _world(seed: int, profile: str, tracing: bool) -> World:
-    special = {"overload": PeakWorld, "drain": DrainWorld, "gray": gray_world}.get(profile)
+    special = {"overload": PeakWorld, "drain": DrainWorld, "tenants": TenantsWorld, "gray": gray_world}.get(profile)
     return special(seed, tracing) if special else World(make_plan(seed, profile), tracing)
 
 

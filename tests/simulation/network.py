@@ -145,7 +145,7 @@ class TcpConnection(Connection):
         """The connection was reset. Messages on their way do not arrive any more."""
         self.stalled = False
         self._interleaver = Interleaver(
-            self.encode, partial(self.send, dialler), lambda size: dialler.core.interleaves(listener.name, size)
+            self.encode, partial(self.send, dialler), lambda size: dialler.core.pacing(listener.name, size)
         )
         self._reassembly = Reassembly()
         self._due_s = inf

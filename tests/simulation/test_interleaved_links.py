@@ -24,7 +24,7 @@ def test_overtaking_breaks_no_promise(monkeypatch, seed):
     monkeypatch.setattr(interleaving, "OVERTAKING_BYTES_MAX", 250)
     monkeypatch.setattr(FragmentWindow, "fragment_bytes", 150 if seed % 2 else 60)
     monkeypatch.setattr(FragmentWindow, "due_s", property(lambda self: self._sent_s + 0.002))
-    monkeypatch.setattr(ManagerCore, "interleaves", lambda *_: random.random() < 0.9)
+    monkeypatch.setattr(ManagerCore, "pacing", lambda *_: 0.04 if random.random() < 0.9 else None)
     plan = make_plan(seed)
     plan.codec = True
     report = World(plan).run()

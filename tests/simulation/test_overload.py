@@ -254,6 +254,21 @@ def test_a_shadow_keeps_up_although_its_acknowledgements_share_a_link_with_a_flo
     assert percentile(quiet, 0.99) < 3 * percentile(quiet, 0)
 
 
+@pytest.mark.parametrize("load", [0.7, 2])
+def test_a_shadow_behind_a_thinner_link_does_not_delay_the_clients_of_its_region(load):
+    class UnevenWorld(LoadedWorld):
+        def transmitted_us(self, pipe, payload):
+            self.capacities = Capacities(link=1.5e6 if "c" in (pipe.source.region, pipe.target.region) else 3e6)
+            return super().transmitted_us(pipe, payload)
+
+    world = UnevenWorld(LINK)
+    sends = world.produce("a", [1], 20_000, load * 150, 12)
+    quiet = world.produce("c", [0], 100, 20, 12)
+    world.run_until(13)
+    assert percentile(quiet, 0.99) < 3 * percentile(quiet, 0)
+    assert goodput(sends, 4, 12) > 0.9 * min(load, 1) * 150
+
+
 def test_a_backlog_drains_from_the_nearby_shadow_faster_than_a_link_could_carry_it():
     world = LoadedWorld(LINK)
     world.produce("a", [1], 10_000, 250, 6)

@@ -31,6 +31,7 @@ SEEDS = {
     "overload": (4, 40),
     "gray": (10, 200),
     "drain": (2, 20),
+    "tenants": (2, 20),
 }
 """By profile: how many seeds CI runs, and how many there are with those of ``make test-long``."""
 QUICK_SEEDS = {

@@ -31,7 +31,7 @@ def append(shard, size, number=0):
 
 class Link:
     def __init__(self, bytes_per_s=2e6):
-        self.sender = interleaving.Interleaver(encode_frame, self._write, lambda _: self.is_wanted)
+        self.sender = interleaving.Interleaver(encode_frame, self._write, lambda _: 0.04 if self.is_wanted else None)
         self.is_wanted, self.bytes_per_s, self.trip_s = True, bytes_per_s, lambda: 0.04
         self.now_s = self.free_s = self.return_s = self.written_bytes = 0
         self.arrived, self.acks, self._reassembly = [], deque(), fragments.Reassembly()
@@ -96,7 +96,7 @@ def test_a_lasting_backlog_fills_the_link_but_not_its_buffers(bytes_per_s, light
         assert link.free_s - link.now_s < 0.04, "the target, and the transfer of two fragments"
 
 
-@pytest.mark.parametrize(("least_s", "most_s", "share"), [(0.2, 0.2, 0.9), (0.04, 0.12, 0.5)])
+@pytest.mark.parametrize(("least_s", "most_s", "share"), [(0.2, 0.2, 0.9), (0.25, 0.25, 0.8), (0.04, 0.12, 0.5)])
 def test_a_delay_that_others_cause_does_not_starve_it(least_s, most_s, share):
     link, random = Link(1e6), Random(1)
     link.send(append("a", 32_000_000))
@@ -104,6 +104,14 @@ def test_a_delay_that_others_cause_does_not_starve_it(least_s, most_s, share):
     link.trip_s = lambda: random.uniform(least_s, most_s)
     link.run(20)
     assert link.run(5) > share
+
+
+def test_a_queue_from_before_the_first_fragment_is_not_taken_for_distance():
+    link = Link()
+    link.free_s = 0.2
+    link.send(append("a", 32_000_000))
+    link.run(1.5)
+    assert link.free_s - link.now_s < 0.04
 
 
 def test_a_queue_on_the_way_back_neither_slows_it_nor_lengthens_its_own():

@@ -70,7 +70,7 @@ async def links(resolver: Resolver, journal: Journal) -> AsyncIterator[ManagerLi
 
 
 async def test_a_small_request_overtakes_a_large_one_of_another_shard(links, peer, journal):
-    links.interleaves = lambda *_: True
+    links.pacing = lambda *_: 0.001
     links.set_targets({"b": peer.address})
     await until(lambda: journal.count("up"))
     large, other = replace(forward(1), command=Send([Content("é" * 500_000)])), replace(forward(3), shard="other")
