@@ -14,7 +14,7 @@ from typing import get_args
 import msgspec
 
 from distribution_manager.core.cluster.failure_detector import NodeLink
-from distribution_manager.core.cluster.link_credit import BUSY_CPU, DISK_POLL_MS
+from distribution_manager.core.cluster.link_credit import BUSY_CPU, DISK_POLL_MS, LinkEstimate
 from distribution_manager.core.cluster.manager_messages import (
     NO_ORIGIN,
     Forward,
@@ -256,17 +256,18 @@ class ManagerCore:
         work, self.env.work = self.env.work, Work()
         return work
 
-    def pacing(self, peer: str, frame_bytes: float) -> float | None:
-        """The link's base round trip in seconds, if such a frame is to be paced: docs/design/link-interleaving.md."""
+    def pacing(self, peer: str, frame_bytes: float) -> LinkEstimate | None:
+        """None unless such a frame is to be paced: docs/design/link-interleaving.md."""
         env, clients, now_ms = self.env, self.shedding.quiet_clients, self.env.now.monotonic_ms
         if not (clients.exist or env.lacks_bandwidth) or env.cpu >= BUSY_CPU or env.version < versions.FRAGMENTS:
             return None
         link = env.links.nodes.get(peer) or env.links.managers.get(peer)
         if link is None or link.region == env.region or not link.round_trip.samples:
             return None
-        is_thin = peer in env.links.nodes and now_ms < env.links.credits[peer].thin_until_ms
-        is_large = frame_bytes >= LARGE_BYTES and clients.have_large_operations(now_ms)
-        return link.round_trip.least_ms / 1000 if env.lacks_bandwidth or is_thin or is_large else None
+        is_wanted = frame_bytes >= LARGE_BYTES and clients.have_large_operations(now_ms)
+        if credit := env.links.credits.get(peer):
+            is_wanted |= now_ms < credit.thin_until_ms or (clients.exist and env.lacks_bandwidth)
+        return LinkEstimate(link.round_trip.least_ms, credit.carried_bytes if credit else 0) if is_wanted else None
 
     def next_alarm_ms(self) -> int | None:
         """When ``alarm`` wants to be called, on the monotonic clock."""

@@ -20,6 +20,7 @@ from typing import Generic, TypeVar
 
 import aiohttp
 
+from distribution_manager.core.cluster.link_credit import LinkEstimate
 from distribution_manager.links.interleaving_writer import InterleavingWriter
 from distribution_manager.links.packet_size import packet_limit
 from distribution_manager.links.settings import (
@@ -111,7 +112,7 @@ class Dialler(Generic[Out, In, Own, Welcome]):
     on_messages: Callable[[str, list[In]], None]
     on_down: Callable[[str], None]
     cluster_version: Callable[[], int] = lambda: OLDEST
-    pacing: Callable[[str, float], float | None] = lambda *_: None
+    pacing: Callable[[str, float], LinkEstimate | None] = lambda *_: None
     on_packet_limit: Callable[[str, int], None] | None = None
     """A peer's TLS handshake fails because packets over so many bytes are lost."""
 

@@ -60,9 +60,10 @@ class FragmentWindow:
     def _delay_s(self) -> float:
         return max(DELAY_S, DELAY_SHARE * (self._least_s + self._foreign_s))
 
-    def hear_distance(self, trip_s: float) -> None:
-        """Pacing may begin behind a queue, which would pass for distance."""
-        self._least_s = min(self._least_s, trip_s + BURST_S)
+    def start_from(self, trip_s: float, carried_bytes: float) -> None:
+        """Pacing may begin on a busy link. Its queue must not pass for distance, nor its throughput dip."""
+        if not self._unacknowledged:
+            self._least_s, self._size = min(self._least_s, trip_s + BURST_S), max(self._size, carried_bytes)
 
     def sent(self, size_bytes: int, now_s: float) -> None:
         self._flight_bytes += size_bytes

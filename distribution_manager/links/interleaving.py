@@ -16,6 +16,7 @@ from itertools import groupby, islice
 from math import inf
 from typing import Generic, TypeVar
 
+from distribution_manager.core.cluster.link_credit import LinkEstimate
 from distribution_manager.core.cluster.manager_messages import Forward, ManagerPing, ManagerPulse, WhoOwns, Withdraw
 from distribution_manager.links.fragment_window import FragmentWindow
 from shadowq.protocol.fragments import LAST, MORE
@@ -23,8 +24,8 @@ from shadowq.protocol.limits import KIB, MIB
 from shadowq.protocol.node_messages import Append, Ask, Confirm, Delegate, Inspect, Ping, Pulse, RememberAges
 
 M = TypeVar("M")
-Pacing = Callable[[float], float | None]
-"""The link's base round trip in seconds, if a frame of so many bytes should wait here now."""
+Pacing = Callable[[float], LinkEstimate | None]
+"""None unless a frame of so many bytes should wait here now."""
 
 PACED_FRAME_BYTES_MIN = 4 * KIB
 OVERTAKING_BYTES_MAX = 32 * KIB
@@ -69,9 +70,9 @@ class Interleaver(Generic[M]):
     def takes(self, messages: list[M], frame: bytes) -> bool:
         """If so, call ``advance``. Otherwise, write their ``frame``."""
         if not self._waiting:
-            if len(frame) < PACED_FRAME_BYTES_MIN or (trip_s := self._pacing(len(frame))) is None:
+            if len(frame) < PACED_FRAME_BYTES_MIN or (link := self._pacing(len(frame))) is None:
                 return False
-            self.window.hear_distance(trip_s)
+            self.window.start_from(link.trip_ms / 1000, link.carried_bytes)
         for stream, group in groupby(messages, _stream_of):
             some = list(group)
             encoded = frame if len(some) == len(messages) else self._encode(some)

@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from distribution_manager.core.cluster.link_credit import LinkEstimate
 from distribution_manager.core.manager import ManagerCore
 from distribution_manager.links import interleaving
 from distribution_manager.links.fragment_window import FragmentWindow
@@ -24,7 +25,7 @@ def test_overtaking_breaks_no_promise(monkeypatch, seed):
     monkeypatch.setattr(interleaving, "OVERTAKING_BYTES_MAX", 250)
     monkeypatch.setattr(FragmentWindow, "fragment_bytes", 150 if seed % 2 else 60)
     monkeypatch.setattr(FragmentWindow, "due_s", property(lambda self: self._sent_s + 0.002))
-    monkeypatch.setattr(ManagerCore, "pacing", lambda *_: 0.04 if random.random() < 0.9 else None)
+    monkeypatch.setattr(ManagerCore, "pacing", lambda *_: LinkEstimate(40) if random.random() < 0.9 else None)
     plan = make_plan(seed)
     plan.codec = True
     report = World(plan).run()

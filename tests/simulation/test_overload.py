@@ -265,7 +265,8 @@ def test_a_shadow_behind_a_thinner_link_does_not_delay_the_clients_of_its_region
     sends = world.produce("a", [1], 20_000, load * 150, 12)
     quiet = world.produce("c", [0], 100, 20, 12)
     world.run_until(13)
-    assert percentile(quiet, 0.99) < 3 * percentile(quiet, 0)
+    assert max(call.took_s for call in quiet[:20]) < 0.2, "until a ping has shown that the link is thin"
+    assert percentile(quiet[20:], 0.99) < 3 * percentile(quiet, 0)
     assert goodput(sends, 4, 12) > 0.9 * min(load, 1) * 150
 
 

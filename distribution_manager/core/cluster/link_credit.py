@@ -41,6 +41,13 @@ THIN_BYTES, THIN_KEPT_MS = 2 * CREDIT_BYTES_MIN, 10_000
 assert 2 * PIECE_BYTES < CREDIT_BYTES_MIN < CREDIT_BYTES_FIRST < CREDIT_BYTES_MAX
 
 
+class LinkEstimate(NamedTuple):
+    """Its round trip without queues, and what it has just carried in that time."""
+
+    trip_ms: float
+    carried_bytes: float = 0
+
+
 class _OpenPing(NamedTuple):
     sent_ms: int
     sent_bytes: int
@@ -62,7 +69,7 @@ class LinkCredit:
         self.waiting: OrderedDict[ShardKey, None] = OrderedDict()
         self.congested_until_ms = self.thin_until_ms = 0
         self._window_bytes = self._limit_bytes = CREDIT_BYTES_FIRST
-        self._piece_bytes = 0
+        self._piece_bytes = self.carried_bytes = 0
         self._pings: deque[_OpenPing] = deque()
         self._base_ms = inf
         self._drained_ms = 0
@@ -125,17 +132,20 @@ class LinkCredit:
         if new_bytes >= PIECE_BYTES:
             self._piece_bytes = new_bytes
         self._base_ms = took_ms if ping.measures_base else min(self._base_ms, took_ms)
+        self.carried_bytes = int(ping.in_flight_bytes * self._base_ms / took_ms)
         target_ms = self._base_ms + max(QUEUEING_MS, self._base_ms / 2) + OWN_DELAY_MS * (own_cpu >= BUSY_CPU)
         fitting_bytes = min(max(int(ping.in_flight_bytes * target_ms / took_ms), CREDIT_BYTES_MIN), CREDIT_BYTES_MAX)
         self._window_bytes = max(self._window_bytes, fitting_bytes)
         if took_ms > target_ms and ping.in_flight_bytes - new_bytes >= PIECE_BYTES:
             self._window_bytes -= (self._window_bytes - fitting_bytes) * new_bytes // (2 * ping.in_flight_bytes)
-            self.congested_until_ms, self.thin_until_ms = now_ms + CONGESTION_KEPT_MS, now_ms + THIN_KEPT_MS
+            self.congested_until_ms = now_ms + CONGESTION_KEPT_MS
             is_starved = self.waiting and self._window_bytes < CREDIT_BYTES_MIN + PIECE_BYTES
             if is_starved and self._drain_to_bytes is None and now_ms - self._drained_ms >= BASE_KEPT_MS:
                 self._drain_to_bytes = self._pinged_bytes
         if fitting_bytes > THIN_BYTES:
             self.thin_until_ms = 0
+        elif took_ms > target_ms and ping.in_flight_bytes >= PIECE_BYTES:
+            self.thin_until_ms = now_ms + THIN_KEPT_MS
 
     def _limit_to(self, limit_bytes: int) -> None:
         self._limit_bytes = limit_bytes

@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 
+from distribution_manager.core.cluster.link_credit import LinkEstimate
 from distribution_manager.links import interleaving
 from distribution_manager.links.fragment_window import PAUSE_S_MAX
 from shadowq.protocol import fragments
@@ -31,7 +32,9 @@ def append(shard, size, number=0):
 
 class Link:
     def __init__(self, bytes_per_s=2e6):
-        self.sender = interleaving.Interleaver(encode_frame, self._write, lambda _: 0.04 if self.is_wanted else None)
+        self.sender = interleaving.Interleaver(
+            encode_frame, self._write, lambda _: LinkEstimate(40) if self.is_wanted else None
+        )
         self.is_wanted, self.bytes_per_s, self.trip_s = True, bytes_per_s, lambda: 0.04
         self.now_s = self.free_s = self.return_s = self.written_bytes = 0
         self.arrived, self.acks, self._reassembly = [], deque(), fragments.Reassembly()

@@ -10,6 +10,7 @@ import aiohttp
 import pytest
 from msgspec.structs import replace
 
+from distribution_manager.core.cluster.link_credit import LinkEstimate
 from distribution_manager.core.cluster.manager_messages import (
     Forward,
     Greeting,
@@ -70,7 +71,7 @@ async def links(resolver: Resolver, journal: Journal) -> AsyncIterator[ManagerLi
 
 
 async def test_a_small_request_overtakes_a_large_one_of_another_shard(links, peer, journal):
-    links.pacing = lambda *_: 0.001
+    links.pacing = lambda *_: LinkEstimate(1)
     links.set_targets({"b": peer.address})
     await until(lambda: journal.count("up"))
     large, other = replace(forward(1), command=Send([Content("é" * 500_000)])), replace(forward(3), shard="other")
