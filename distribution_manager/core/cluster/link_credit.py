@@ -42,7 +42,7 @@ assert 2 * PIECE_BYTES < CREDIT_BYTES_MIN < CREDIT_BYTES_FIRST < CREDIT_BYTES_MA
 
 
 class LinkEstimate(NamedTuple):
-    """Its round trip without queues, and what it has just carried in that time."""
+    """Its round trip without queues, and what it has just carried in that time at least."""
 
     trip_ms: float
     carried_bytes: float = 0
@@ -132,7 +132,8 @@ class LinkCredit:
         if new_bytes >= PIECE_BYTES:
             self._piece_bytes = new_bytes
         self._base_ms = took_ms if ping.measures_base else min(self._base_ms, took_ms)
-        self.carried_bytes = int(ping.in_flight_bytes * self._base_ms / took_ms)
+        # most of the oldest piece may have arrived before this ping left
+        self.carried_bytes = int((ping.in_flight_bytes - self._piece_bytes) * self._base_ms / took_ms)
         target_ms = self._base_ms + max(QUEUEING_MS, self._base_ms / 2) + OWN_DELAY_MS * (own_cpu >= BUSY_CPU)
         fitting_bytes = min(max(int(ping.in_flight_bytes * target_ms / took_ms), CREDIT_BYTES_MIN), CREDIT_BYTES_MAX)
         self._window_bytes = max(self._window_bytes, fitting_bytes)

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import count
 from typing import Any
+from weakref import WeakSet
 
 import msgspec
 
@@ -45,8 +46,20 @@ def goodput(calls: list[Call], from_s: float, to_s: float) -> float:
     return sum(done) / (to_s - from_s)
 
 
+_worlds = WeakSet()
+
+
+def _free_earlier_worlds() -> None:
+    """Each holds gigabytes. Its open requests make cycles through structs that the garbage collector does not see."""
+    for world in list(_worlds):
+        for one in (*world.processes.values(), world):
+            vars(one).clear()
+    _worlds.clear()
+    gc.collect()
+
+
 class LoadedWorld(CostlyWorld):
-    """Times count from the moment at which the queues exist. ``trip_ms``: None for regions on a line."""
+    """One at a time. Times count from when the queues exist. ``trip_ms``: None for regions on a line."""
 
     def __init__(
         self,
@@ -58,12 +71,13 @@ class LoadedWorld(CostlyWorld):
         owners: Sequence[str] = (),
         **plan: Any,
     ) -> None:
-        gc.collect()  # an earlier world holds gigabytes in few objects, so the collector would not run
+        _free_earlier_worlds()
         if trip_ms is not None:
             plan["latency_us"] = {a: {b: 100 if a == b else trip_ms * MS // 2 for b in REGIONS} for a in REGIONS}
         super().__init__(line_plan(queues=queues, codec=True, **plan), capacities, tracing)
         for queue, owner in zip(self.plan.queues, owners, strict=False):
             queue["attributes"] = {"PreferredPrimaryRegion": owner}
+        _worlds.add(self)
         self.start_cluster()
         Script._create_queues(self, None)
         self.loop.run(self.loop.now_us + self.random.randrange(2 * SECOND, 4 * SECOND))
