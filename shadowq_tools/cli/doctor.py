@@ -54,7 +54,8 @@ def run_doctor(options: argparse.Namespace) -> int:
 
 
 def finding_text(finding: Finding) -> str:
-    return f"{finding.where}: {finding.problem}\n    {finding.remedy}"
+    place = "" if finding.kind == "saturated" else f"{finding.where}: "  # that problem begins with its place
+    return f"{place}{finding.problem}\n    {finding.remedy}"
 
 
 def look_twice(admin: AdminClient, queue: str = "", *, thorough: bool = False) -> tuple[Look | None, Look]:

@@ -18,7 +18,8 @@ from typing import Final
 from shadowq.admin.checkup import OVERLOADED
 from shadowq.now import utc_text
 from shadowq.protocol.limits import DELIVERIES_MAX, LAG_MAX, WAITED_MAX
-from shadowq.protocol.link_reports import SILENT, SLOW_DISK
+from shadowq.protocol.link_reports import SILENT, SLOW_DISK, SLOW_LINK
+from shadowq.protocol.saturation import LINK
 from shadowq_tools import verdict_texts
 from shadowq_tools.cli import flow_diagnosis, saturation_texts, storage_checks
 from shadowq_tools.cli.findings import Finding, Look
@@ -387,9 +388,19 @@ def _late_nodes(look: Look) -> Iterator[Finding]:
                     late[replica["node"]].append(queue["name"])
     for node in look.status["nodes"]:
         name = node["name"]
-        if name in late and name not in reporting and node.get("state") == "up":
+        if name in late and name not in reporting and node.get("state") == "up" and not _has_slow_link(look, name):
             problem = f"is behind in {_queues(late[name])}: it has a link, but reports no replica in time"
             yield Finding("behind", name, problem, BEHIND_REMEDY)
+
+
+def _has_slow_link(look: Look, node: str) -> bool:
+    """Whether a link of its region has a finding, which explains a late report."""
+    regions = {name: process["region"] for name, process in look.checkups.items()}
+    regions |= {name: rows[0]["region"] for name, rows in look.nodes.items()}
+    full = (row["where"] for row in look.status.get("saturations", ()) if row["resource"] == LINK and row["overloaded"])
+    ends = [regions.get(end, end) for link in full for end in link.split(" to ")]
+    ends += [end for one in _impairments(look) if one.kind == SLOW_LINK for end in one.where.split(" - ")]
+    return regions.get(node) in ends
 
 
 def _consumers(look: Look) -> Iterator[Finding]:

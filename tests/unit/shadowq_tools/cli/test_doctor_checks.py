@@ -9,6 +9,7 @@ import pytest
 
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.protocol.commands import OUTSIDE
+from shadowq.protocol.link_reports import SLOW_LINK
 from shadowq.text.terminal import FAILED
 from shadowq_tools import cli
 from shadowq_tools.cli import doctor
@@ -82,6 +83,20 @@ def test_a_linked_node_that_reports_no_replica(look: Look) -> None:
     assert found(look) == [("behind", "n-b")]
     replicas[0]["applied_seq"] = replicas[2]["applied_seq"] = 0
     assert found(look) == [], "a new queue has nothing that it could lack"
+
+
+@pytest.mark.parametrize("kind", ["saturated", SLOW_LINK])
+def test_a_node_is_not_blamed_for_a_report_that_waits_on_a_link(look: Look, kind: str) -> None:
+    look.status["nodes"][1] |= {"state": "up", "region": "b"}
+    look.status["queues"][0]["shards"][0]["replicas"][1] |= {"state": "unreachable", "lag": None, "applied_seq": None}
+    if kind == SLOW_LINK:
+        look.status["impairments"] = [{"cause": kind, "where": "a - b", "problem": "", "advice": ""}]
+    else:
+        look.status["saturations"] = rows(OVERLOAD)
+    assert [one for one, _ in found(look)] == [kind]
+    look.status["nodes"][2] |= {"state": "up", "region": "c"}
+    look.status["queues"][0]["shards"][0]["replicas"][2]["applied_seq"] = None
+    assert ("behind", "n-c") in found(look)
 
 
 def test_a_node_that_etcd_does_not_list_is_named(look: Look) -> None:
@@ -297,6 +312,7 @@ def test_an_overload_counts_at_once_and_names_its_source(look: Look) -> None:
     )
     assert "docs/overload.md" in finding.remedy
     assert limits(look) == [finding]
+    assert doctor.finding_text(finding).count("m-a to n-b") == 1
 
 
 def test_a_burst_is_shown_but_is_no_problem(
