@@ -23,13 +23,15 @@ TOP_USERS_MAX = 3
 
 
 class Bottleneck(Value, frozen=True):
-    """``resource``: one of RESOURCES, or a later release's. ``where``: a manager, a node, or "A to B" for a link."""
+    """``resource``: one of RESOURCES, or a later release's. ``where``: a manager, nodes ("A, B"), or "A to B"."""
 
     resource: str
     where: str
 
     def __str__(self) -> str:
-        return _TEXTS[self.resource].format(self.where) if self.resource in _TEXTS else f"{self.resource} {self.where}"
+        if (text := _TEXTS.get(self.resource)) is None:
+            return f"{self.resource} {self.where}"
+        return (text.replace("node", "each of the nodes") if ", " in self.where else text).format(self.where)
 
 
 class TopUser(Value, frozen=True):

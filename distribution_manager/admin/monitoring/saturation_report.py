@@ -24,8 +24,8 @@ ADVICE: Final = {
     saturation.LINK: "Send fewer or smaller messages, add bandwidth, or promote distant queues to the clients' region.",
     saturation.MANAGER_CPU: "Use batches, or add a manager in that region and spread the clients.",
     saturation.MANAGER_MEMORY: "Send fewer large requests at a time, or add a manager in that region.",
-    saturation.NODE_CPU: "Add a node in that region. If one queue causes the load, also give it more shards.",
-    saturation.DISK: "Give that node a faster disk, or add a node in its region.",
+    saturation.NODE_CPU: "Add nodes in their regions. If one queue causes the load, also give it more shards.",
+    saturation.DISK: "Give a majority of the replicas faster disks, or add nodes in their regions.",
 }
 _ANY_ADVICE: Final = "Reduce the load, or add capacity."
 

@@ -16,6 +16,8 @@ BUSY_DISK_SHARE, FULL_SHARE = 0.5, 0.85
 """A disk at its quota is busy only while it stalls. Beside it, a processor has to be nearly full to be named."""
 IDLE_SHARE = 0.3
 """A processor or disk that is less busy is never named."""
+ALIKE_SHARE = 0.7
+"""Of the quorum's load. Nodes with more are named together: relieving just one of them may gain nothing."""
 
 
 def _disk_busy(load: Load) -> float:
@@ -40,10 +42,14 @@ def bottleneck_of(env: Environment, owner: str, nodes: Collection[str]) -> Bottl
         """The worst among the best nodes that make a quorum."""
         return max(sorted((value, node) for node, value in values.items())[: quorum(len(nodes))], default=(0, ""))
 
+    def busy_nodes(shares: dict[str, float]) -> tuple[float, str]:
+        busy, _ = of_quorum(shares)
+        return busy, ", ".join(node for node, share in shares.items() if share >= ALIKE_SHARE * busy)
+
     cpu, manager = max((env.cpu, me), ((view and view.cpu) or 0.0, owner))
-    node_cpu, node = of_quorum({node: max(link.load.cpu, link.load.loop_busy) for node, link in linked.items()})
+    node_cpu, node = busy_nodes({node: max(link.load.cpu, link.load.loop_busy) for node, link in linked.items()})
     busiest = Bottleneck(MANAGER_CPU, manager) if cpu >= node_cpu else Bottleneck(NODE_CPU, node)
-    disk_busy, disk = of_quorum({node: _disk_busy(link.load) for node, link in linked.items()})
+    disk_busy, disk = busy_nodes({node: _disk_busy(link.load) for node, link in linked.items()})
     if cpu >= FULL_SHARE or node_cpu >= (FULL_SHARE if disk_busy >= BUSY_DISK_SHARE else BUSY_SHARE):
         return busiest
     if view is None:

@@ -32,3 +32,12 @@ def test_a_busy_manager_is_not_blamed_for_a_delay_that_only_distant_pings_have(n
     owner = Mock(view=Mock(cpu=0.3, nodes={}), round_trip=Mock(queued_ms=20))
     env = Mock(cpu=0.75, region="here", links=Mock(managers={"m": owner}, nodes={"n": node}))
     assert bottleneck_of(env, "m", ["n"]).resource == named
+
+
+@pytest.mark.parametrize(
+    ("busy", "where"), [((0.9, 0.95, 1), "a, b, c"), ((1, 0.8, 0.95), "a, b, c"), ((1, 0.2, 0.9), "a, c")]
+)
+def test_disks_that_are_about_equally_busy_are_named_together(busy, where):
+    links = (Mock(load=Load(disk_busy=one), round_trip=Mock(queued_ms=0)) for one in busy)
+    env = Mock(cpu=0.1, links=Mock(managers={}, nodes=dict(zip("abc", links, strict=True))))
+    assert str(bottleneck_of(env, "m", "abc")) == f"the disk of each of the nodes {where}"
