@@ -89,12 +89,14 @@ class OwnerRelief:
         self._round_ms, self.planned, self._charged = self._env.now.monotonic_ms, [], {}
         owners = self._ownership.owners
         work = {shard: owner.traffic.take_work() for shard, owner in owners.items() if owner.traffic.work}
-        total, pressure = sum(map(Counter.total, work.values())), self._loads.pressure()
+        total, pressure = sum(one.for_cpu.total() for one in work.values()), self._loads.pressure()
         if total < WORK_PER_ROUND_MIN and not pressure.cpu_saturated:
             pressure = pressure._replace(cpu_low=0.0)
-        for leader in self._movable(work):
-            clients = work[leader.shard]
-            self._plan(leader, clients, pressure.cpu * clients.total() / total, pressure)
+        by_bytes = bool(pressure.regions_behind_links) and not pressure.cpu_saturated
+        clients = {shard: one.for_links if by_bytes else one.for_cpu for shard, one in work.items()}
+        for leader in self._movable(clients):
+            cpu = pressure.cpu * work[leader.shard].for_cpu.total() / total
+            self._plan(leader, clients[leader.shard], cpu, pressure)
             if len(self.planned) == MOVES_PER_ROUND_MAX:
                 break
 

@@ -103,7 +103,8 @@ class ShardOwner:
             sent = len(command.messages)
             self.traffic.count_tasks(message.content for message in command.messages)
         if type(command) is not Watch:
-            self.traffic.count(request.region, sent, self._env.now.monotonic_ms, 1 + len(request.origin.bundled))
+            calls = 1 + len(request.origin.bundled)
+            self.traffic.count(request.region, sent, self._env.now.monotonic_ms, calls, request.size_bytes)
         # a repeated request may be in the log already: only the log can answer it
         grows = (sent > 0 or type(command) is Accept) and not request.repeated
         if grows and not self._env.links.has_room(state.record):

@@ -2,7 +2,7 @@
 
 Model: a shard's owner counts every operation that it is given, in slots of SLOT_MS. A slot that has ended moves into a
 sliding window, for the rates, and into the regions' weights, which halve every WEIGHT_HALF_LIFE_MS.
-Invariant: counting costs a comparison and three additions; memory is RATE_SLOTS_MAX pairs and a few sums per region.
+Invariant: counting costs a comparison and four additions; memory is RATE_SLOTS_MAX pairs and a few sums per region.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from distribution_manager.core.overload.operation_costs import OPERATION_BYTES
 from shadowq.protocol.commands import Content
 from shadowq.protocol.tasks import PRIORITY_NORMAL
 
@@ -45,10 +46,18 @@ class TaskSums(NamedTuple):
 NO_TASKS = TaskSums()
 
 
+class Work(NamedTuple):
+    """By region. ``for_cpu``: operations plus sent messages. ``for_links``: the operations' bytes."""
+
+    for_cpu: Counter[str]
+    for_links: Counter[str]
+
+
 class Traffic:
     """The traffic of one shard, as its owner sees it. Times are monotonic milliseconds."""
 
     __slots__ = (
+        "_bytes",
         "_counts",
         "_ended",
         "_messages",
@@ -66,6 +75,7 @@ class Traffic:
         """When the last operation came; 0: none has."""
         self.work: dict[str, int] = {}
         """Operations plus sent messages since ``take_work``, by region."""
+        self._bytes: dict[str, int] = {}
         self.tasks = NO_TASKS
         self._operations_before = 0
         self._messages_before = 0
@@ -78,18 +88,20 @@ class Traffic:
         self._ended: deque[tuple[int, int]] = deque(maxlen=RATE_SLOTS_MAX)
         """(operations, messages) of each slot that has ended, the newest last."""
 
-    def count(self, region: str, messages: int, now_ms: int, operations: int = 1) -> None:
+    def count(self, region: str, messages: int, now_ms: int, operations: int = 1, size_bytes: int = 0) -> None:
         """Counts operations of a client in ``region``. ``messages``: how many they send."""
         if now_ms >= self._until_ms:
             self._roll(now_ms)
         self._counts[region] = self._counts.get(region, 0) + operations
         self._messages += messages
         self.work[region] = self.work.get(region, 0) + operations + messages
+        self._bytes[region] = self._bytes.get(region, 0) + OPERATION_BYTES + size_bytes
         self.used_ms = now_ms
 
-    def take_work(self) -> Counter[str]:
-        work, self.work = self.work, {}
-        return Counter(work)
+    def take_work(self) -> Work:
+        work = Work(Counter(self.work), Counter(self._bytes))
+        self.work, self._bytes = {}, {}
+        return work
 
     def count_tasks(self, messages: Iterable[Content]) -> None:
         priority, estimates, estimate_ms = self.tasks

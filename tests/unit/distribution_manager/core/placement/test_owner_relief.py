@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from distribution_manager.core.placement.automatic_promotion import PromotionConfig
 from distribution_manager.core.placement.load_signals import SignalTiming, Thresholds
+from shadowq.protocol.commands import Content, Send
 from shadowq.protocol.saturation import LINK, MANAGER_CPU, Bottleneck
 from tests.cluster.cluster import SHARD
 from tests.cluster.promotion_world import PromotionWorld
@@ -71,6 +72,24 @@ def test_cpu_use_counts_before_calls_wait_unless_the_machine_is_merely_crowded(m
     world = PromotionWorld(SOON)
     world.load_manager("m1", 0.9)
     use(world, "b", messages=messages)
+    assert world.owner == owner
+
+
+@pytest.mark.parametrize(
+    ("bottleneck", "large", "small", "owner"),
+    [
+        (Bottleneck(LINK, "m2 to m1"), "m2", "a", "m2"),
+        (Bottleneck(LINK, "m1 to b"), "m1", "b", "m1"),
+        (OWNER_CPU, "m1", "b", "m2"),
+    ],
+    ids=str,
+)
+def test_bytes_count_for_a_link_and_calls_for_a_cpu(bottleneck: Bottleneck, large: str, small: str, owner: str) -> None:
+    world = PromotionWorld(SOON)
+    world.load_manager("m2", 0.3, bottleneck)
+    for _ in range(SOON_S):
+        world.submit(Send([Content("x" * 100_000)]), manager=large)
+        use(world, small * 5, 1)
     assert world.owner == owner
 
 
