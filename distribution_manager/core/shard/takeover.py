@@ -503,10 +503,11 @@ class Takeover:
             if self.has_met_tombstone:
                 self._env.report(TombstoneMet(self.shard))
         elif self.step is Step.FETCH:
-            if self._env.linked(self.log.source) and not self._has_better_sources():
-                self._fetch()
-            else:
+            waited_ms = self._env.now.monotonic_ms - self._asked_ms
+            if not self._env.linked(self.log.source) or self._has_better_sources():
                 self._begin_fence()
+            elif waited_ms >= bound_ms + self._env.links.node_probes[self.log.source].current_ms:
+                self._fetch()  # not while pulses are as late: they wait behind the log, which would come twice
 
     def _has_better_sources(self) -> bool:
         """Whether the link to the chosen log is impaired, while those to a quorum are not."""
