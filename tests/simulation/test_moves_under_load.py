@@ -1,0 +1,64 @@
+"""A queue moves from region a to b while large sends offer twice what the links carry."""
+
+import pytest
+
+from shadowq.protocol.node_messages import Fetch
+from tests.simulation.overload.costs import Capacities
+from tests.simulation.overload.world import Call, LoadedWorld
+
+
+def flood(world: LoadedWorld, region: str, size_bytes: int, until_s: int) -> list[Call]:
+    return world.produce(region, [0], size_bytes, 2 * world.capacities.link / size_bytes, until_s)
+
+
+def promote(world: LoadedWorld, at_s: int) -> None:
+    world.run_until(at_s)
+    world.managers["ma"].input_now(world.managers["ma"].promote, world.shards[0], "nb", "manual")
+
+
+def assert_moved_without_failure(world: LoadedWorld, sends: list[Call]) -> None:
+    assert world.managers["mb"].core.ownership.leader(world.shards[0])
+    assert [send for send in sends if send.status == "failed"] == []
+    assert world.stored() == sum(send.status == "ok" for send in sends)
+
+
+def test_a_log_that_is_slow_to_arrive_is_fetched_once():
+    world = LoadedWorld(Capacities(link=2.5e6))
+    fetches, send = [], world.send
+
+    def watched(sender, messages):
+        fetches.extend(message for _, message in messages if type(message) is Fetch)
+        send(sender, messages)
+
+    world.send = watched
+    flood(world, "c", 1_000_000, 12)
+    promote(world, 10)
+    world.run_until(15)
+    assert len(fetches) == 1
+
+
+@pytest.mark.parametrize("is_manual", [True, False], ids=["manual", "automatic"])
+def test_a_queue_moves_to_its_clients_although_their_replica_lags(is_manual):
+    world = LoadedWorld(Capacities(link=5e6))
+    until_s = 20 if is_manual else 35
+    sends = flood(world, "b", 250_000, until_s)
+    if is_manual:
+        promote(world, 8)
+    world.run_until(until_s)
+    assert world.shards[0] not in world.managers["ma"].owners
+    world.run_until(until_s + 10)
+    assert_moved_without_failure(world, sends)
+
+
+def test_commits_stop_waiting_for_a_future_primary_that_falls_silent():
+    world = LoadedWorld(Capacities(link=5e6))
+    sends = flood(world, "b", 250_000, 15)
+    promote(world, 8)
+    world.run_until(8.2)
+    replication = world.managers["ma"].core.ownership.leader(world.shards[0]).replication
+    assert replication.pace_of is not None
+    world.network.cut_ways([way for other in world.processes for way in (("nb", other), (other, "nb"))])
+    world.run_until(10)
+    assert replication.pace_of is None
+    world.run_until(25)
+    assert [send for send in sends if send.status == "failed"] == []
