@@ -31,9 +31,11 @@ def test_a_log_that_is_slow_to_arrive_is_fetched_once():
         send(sender, messages)
 
     world.send = watched
-    flood(world, "c", 1_000_000, 12)
-    promote(world, 10)
-    world.run_until(15)
+    world.network.cut_ways([("ma", "nb")])
+    world.produce("a", [0], 1_000_000, 1, 3)
+    world.run_until(4)
+    world.managers["mb"].input_now(world.managers["mb"].core.ownership.take, world.shards[0])
+    world.run_until(10)
     assert len(fetches) == 1
 
 
