@@ -658,6 +658,7 @@ class ManagerCore:
         if owner is not None:
             self.env.log(event)
             self.repair.lost(event.shard)
+            self.router.lost_ms[event.shard] = self.env.now.monotonic_ms
             if self.ownership.claimant(event.shard) is not None:
                 self.router.send(event.shard, None, lambda *_: None)  # finds out whether that claim was given up
         self._in_question.add(event.shard)

@@ -64,3 +64,13 @@ def test_commits_stop_waiting_for_a_future_primary_that_falls_silent():
     assert replication.pace_of is None
     world.run_until(25)
     assert [send for send in sends if send.status == "failed"] == []
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("region", ["b", "c"])
+def test_no_huge_send_fails_in_a_move(region, seed):
+    world = LoadedWorld(Capacities(link=2.5e6), seed=seed)
+    sends = flood(world, region, 1_000_000, 20)
+    promote(world, 10)
+    world.run_until(31)
+    assert_moved_without_failure(world, sends)

@@ -131,8 +131,9 @@ class FlowControl:
         kind = ASYNCHRONOUS if has_two and isinstance(request.command, Send) else REPLICATED
         key = manager, nodes, NEARBY_RESULTS if is_nearby else kind
         if key not in self._paths:
-            # after a takeover, the load is there at once
-            size = max((one.window.size for other, one in self._paths.items() if other[1:] == key[1:]), default=0)
+            # after a takeover, the load is there at once; but on a slow path, a burst's queue would pass for distance
+            alike = (one for other, one in self._paths.items() if other[1:] == key[1:])
+            size = max((one.window.size for one in alike if one.latency_ms < STUCK_MS), default=0)
             self._paths[key] = Path(self._env, self._shedding, manager, nodes, size / 2)
         if not (has_two or is_nearby):
             self._known[shard] = self._paths[key]

@@ -77,12 +77,12 @@ class Path:
             self._silent_ms[node] = now_ms
         self._heard = heard
 
-    def would_expire(self, request: Request, now_ms: int) -> bool:
+    def would_expire(self, request: PacedRequest, now_ms: int) -> bool:
         """Whether it has waited so long for a slow path that a refusal is better than an unknown outcome."""
-        if self.slow_ms < request.arrived_ms:
-            return False
         waited_ms = now_ms - max(request.arrived_ms, self.still_ms)
-        return waited_ms >= ADMISSION_WAIT_MS and request.expires_ms - now_ms < SPARE_MS + self.latency_ms
+        is_slow = self.slow_ms >= request.arrived_ms and waited_ms >= ADMISSION_WAIT_MS
+        has_queued_before = request.queued_ms >= STUCK_MS  # as for its shard's former owner
+        return (is_slow or has_queued_before) and request.expires_ms - now_ms < SPARE_MS + self.latency_ms
 
     def has_nearby_node(self, env: Environment) -> bool:
         """Otherwise even an owner's own results come from another region."""

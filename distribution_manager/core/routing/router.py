@@ -157,6 +157,8 @@ class Router:
         """The shards for which another manager's request has found no owner here. owner_search.py empties it."""
         self.relayed_ms: dict[ShardKey, int] = {}
         """When a third manager last brought an answer of the shard's owner, within NO_PROGRESS_MS."""
+        self.lost_ms: dict[ShardKey, int] = {}
+        """When this manager ceased to own each shard, within OPERATION_HOLD_MS."""
         self._waiting_bytes = shedding.waiting_bytes
         self._quiet_clients = shedding.quiet_clients
         self._passing_bytes = WaitingBytes()
@@ -338,7 +340,13 @@ class Router:
             request.finish(Verdict.GONE)
         elif not self._find_room(request, self._passing_bytes):
             request.finish(Verdict.EXPIRED)
-        elif not self._own(request) and not self._pass_on(request):
+        elif not self._own(request):
+            self._redirect(request)
+
+    def _redirect(self, request: _ForwardedRequest) -> None:
+        if request.shard in self.lost_ms and request.size_bytes >= LARGE_BYTES and not request.repeated:
+            request.finish(Verdict.RETRY)  # its manager sends it to the new owner anyway, which would replicate both
+        elif not self._pass_on(request):
             self.turned_down.add(request.shard)
             request.finish(Verdict.NOT_OWNER)
 
@@ -634,6 +642,7 @@ class Router:
         self._quiet_clients.review(now_ms)
         self.flow.sweep(request for mine in self._mine.values() for request in mine.values())
         self.relayed_ms = {shard: at_ms for shard, at_ms in self.relayed_ms.items() if now_ms - at_ms < NO_PROGRESS_MS}
+        self.lost_ms = {shard: at_ms for shard, at_ms in self.lost_ms.items() if now_ms - at_ms < OPERATION_HOLD_MS}
         self._recalled = {number: entry for number, entry in self._recalled.items() if not entry[0].finished}
         for shard, requests in list(self._waiting.items()):
             left = [request for request in requests if not request.finished]
