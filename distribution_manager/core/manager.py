@@ -14,7 +14,7 @@ from typing import get_args
 import msgspec
 
 from distribution_manager.core.cluster.failure_detector import NodeLink
-from distribution_manager.core.cluster.link_credit import BUSY_CPU, DISK_POLL_MS, LinkEstimate
+from distribution_manager.core.cluster.link_credit import DISK_POLL_MS, LinkEstimate
 from distribution_manager.core.cluster.manager_messages import (
     NO_ORIGIN,
     Forward,
@@ -58,8 +58,8 @@ from distribution_manager.core.health.queue_availability import Judge
 from distribution_manager.core.limits import BALANCE_AFTER_MS_DEFAULT, HEAL_AFTER_MS_DEFAULT, SWEEP_INTERVAL_MS
 from distribution_manager.core.metadata.etcd_cache import Directory
 from distribution_manager.core.outbox_delivery import deliver
-from distribution_manager.core.overload.congestion_window import LARGE_BYTES
 from distribution_manager.core.overload.cpu_scheduler import CpuScheduler
+from distribution_manager.core.overload.link_pacing import pacing_of
 from distribution_manager.core.overload.load_shedding import LoadShedding
 from distribution_manager.core.ownership import Ownership
 from distribution_manager.core.placement.automatic_promotion import Promoter, PromotionConfig
@@ -257,17 +257,7 @@ class ManagerCore:
         return work
 
     def pacing(self, peer: str, frame_bytes: float) -> LinkEstimate | None:
-        """None unless such a frame is to be paced: docs/design/link-interleaving.md."""
-        env, clients, now_ms = self.env, self.shedding.quiet_clients, self.env.now.monotonic_ms
-        if not (clients.exist or env.lacks_bandwidth) or env.cpu >= BUSY_CPU or env.version < versions.FRAGMENTS:
-            return None
-        link = env.links.nodes.get(peer) or env.links.managers.get(peer)
-        if link is None or link.region == env.region or not link.round_trip.samples:
-            return None
-        is_wanted = frame_bytes >= LARGE_BYTES and clients.have_large_operations(now_ms)
-        if credit := env.links.credits.get(peer):
-            is_wanted |= now_ms < credit.thin_until_ms or (clients.exist and env.lacks_bandwidth)
-        return LinkEstimate(link.round_trip.least_ms, credit.carried_bytes if credit else 0) if is_wanted else None
+        return pacing_of(self.env, self.shedding.quiet_clients, peer, frame_bytes)
 
     def next_alarm_ms(self) -> int | None:
         """When ``alarm`` wants to be called, on the monotonic clock."""

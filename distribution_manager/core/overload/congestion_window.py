@@ -42,6 +42,8 @@ GROW_GAIN, SHRINK_GAIN = 0.5, 0.25
 """Of the error, per round trip. With more, the rate overshoots, and a router drops packets."""
 LARGE_BYTES = 64 * KIB
 """Such operations grow a window no faster than they shrink it. One too many is a long queue."""
+LATENCY_MS_MAX = 1_200
+"""Beyond it, a window shrinks to one of them on each hop. The slack of several managers would make calls expire."""
 HUGE_BYTES = 256 * KIB
 HOP_BYTES_MIN = 1_280 * KIB
 """A cut for quiet operations leaves so much in flight on each hop, but two to three operations, or a link idles."""
@@ -170,6 +172,8 @@ class CongestionWindow:
         self._full_ms = target_ms + self._latency_ms * slack / self.size
         yields = self.lacks_cores and self._usual_cost >= HUGE_BYTES and self.size > self._least_limit
         gain = min(-LACKING_CORES_GAIN if yields else 1.0, target_ms / latency_ms - 1 + slack / self.size)
+        if latency_ms > LATENCY_MS_MAX and cost >= LARGE_BYTES and self.size >= self._hops * cost:
+            gain = min(gain, LATENCY_MS_MAX / latency_ms - 1)
         if self._late_since is None:
             if gain <= -FAR_TOO_LARGE:
                 self._late_since = now_ms, self.size
