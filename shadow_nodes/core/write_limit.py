@@ -13,8 +13,11 @@ from math import exp, inf
 
 from shadowq.protocol.limits import KIB
 
-STALL_MS, STALL_SYNCS = 15, 3
-"""A write is *slow* if it takes this long, plus so many syncs. It *stalls* unless its size explains that."""
+SLOW_MS, STALL_MS, STALL_SYNCS = 3, 15, 3
+"""A write is *slow*, or *stalls*, if it takes this long, plus so many syncs. What its size explains is no stall."""
+EVEN_MS, ONSET_MS = 3_000, 500
+"""A stall after so long without close ones begins an *onset* of this length: the disk has probably met its quota. Two
+close stalls then count as steady, and pieces are smaller. Doing so always would cost an uneven disk its throughput."""
 SYNC_KEPT_MS, BEST_RATE_KEPT = 1_000, 0.99
 """The quickest sync counts for one or two such periods. The best rate ages with each tick."""
 STALLED_SHARE, PROBED_STALLED_SHARE = 0.35, 0.1
@@ -33,7 +36,8 @@ STRIKES_MAX, STRIKE_MS = 3, 30
 REST_MS_STEP, REST_MS_MAX = 4_000, 120_000
 """After each needless limit, the next one is tried later: this disk is uneven, whatever its load."""
 MEAN_MS = 1_000
-PIECE_BYTES_MIN, PIECE_MS, PIECE_SYNCS = 128 * KIB, 15, 8
+PIECE_BYTES_MIN, ONSET_PIECE_BYTES_MIN = 128 * KIB, 32 * KIB
+PIECE_MS, PIECE_SYNCS = 15, 8
 
 
 def _are_alike(*rates: float) -> bool:
@@ -51,19 +55,24 @@ class WriteLimit:
         self._ceiling = self._mean_rate = self._stalled_rate = 0.0
         self._best_rate = 1.0
         self._hold_ms = self._began_ms = self._strikes = self._rest_ms = self._bytes_since_stall = 0
-        self._stalled_ms = self._written_ms = self._rests_until_ms = -inf
+        self._stalled_ms = self._written_ms = self._rests_until_ms = self._onset_until_ms = self._uneven_until_ms = -inf
+
+    @property
+    def _is_onset(self) -> bool:
+        return self.rate == inf and self._written_ms < self._onset_until_ms
 
     @property
     def piece_bytes(self) -> float:
         """Writes of this size keep up with the load."""
-        return max(PIECE_BYTES_MIN, self._mean_rate * (PIECE_MS + PIECE_SYNCS * self.sync_ms))
+        bytes_min = ONSET_PIECE_BYTES_MIN if self._is_onset else PIECE_BYTES_MIN
+        return max(bytes_min, self._mean_rate * (PIECE_MS + PIECE_SYNCS * self.sync_ms))
 
     def bytes_per_s(self) -> float:
         return 1000 * self.rate if self.rate < inf else 0
 
     def still_writing(self, took_ms: float, now_ms: int) -> None:
         late_ms = took_ms - STALL_SYNCS * self.sync_ms
-        if late_ms >= STALL_MS and (late_ms >= ALWAYS_WARY_MS or self._is_wanted()):
+        if late_ms >= SLOW_MS and (late_ms >= ALWAYS_WARY_MS or self._is_wanted()):
             self.wary_until_ms = now_ms + WARY_MS
 
     def written(self, size_bytes: int, took_ms: float, now_ms: int) -> None:
@@ -100,6 +109,12 @@ class WriteLimit:
         is_close = took_ms >= passed_ms * (STALLED_SHARE if self.rate == inf else PROBED_STALLED_SHARE)
         self._stalled_rate = self._bytes_since_stall / passed_ms if is_close else 0
         self._stalled_ms, self._bytes_since_stall = now_ms, 0
+        if now_ms >= self._uneven_until_ms:
+            self._onset_until_ms = now_ms + ONSET_MS
+        if is_close:
+            self._uneven_until_ms = now_ms + EVEN_MS
+        if self._is_onset:
+            return self._stalled_rate
         return (before + self._stalled_rate) / 2 if _are_alike(before, self._stalled_rate) else 0
 
     def _hold(self, ceiling: float, hold_ms: int, now_ms: int) -> None:

@@ -11,6 +11,8 @@ from shadowq.protocol.node_messages import LOG_START, NO_TOKEN, Append, Fence, P
 
 QUOTA = 10_000
 """Bytes per millisecond."""
+UNEVEN_MS = range(7_000, 7_400, 100)
+"""Stalls that go on under a limit, and so end it."""
 
 
 def append(shard, size, number=0, commit_seq=0):
@@ -23,15 +25,41 @@ def stall(shaper, *times_ms):
         shaper.written(10 * QUOTA, 60, now_ms)
 
 
-def limited(*, quiet_bytes=100, has_resources=True):
+def stalled(*times_ms, quiet_bytes=100, has_resources=True):
     shaper = write_shaper.WriteShaper(lambda: has_resources)
     shaper.appended_bytes |= {"loud": 1_000_000, "quiet": quiet_bytes}
-    stall(shaper, 0, 100, 200)
+    stall(shaper, *times_ms)
     return shaper
+
+
+def limited(**case):
+    return stalled(0, 100, 200, **case)
 
 
 def test_steady_stalls_set_a_limit_below_what_was_written_between_them():
     assert limited().limit.bytes_per_s() == write_limit.HOLD_SHARE * QUOTA * 1000
+
+
+@pytest.mark.parametrize(("earlier_ms", "is_limited"), [([], True), ([9_000], True), (UNEVEN_MS, False)])
+def test_two_stalls_suffice_only_on_a_disk_that_has_been_even(earlier_ms, is_limited):
+    shaper = stalled(*earlier_ms, 10_000, 10_100)
+    assert (shaper.limit.rate < inf) == is_limited
+
+
+@pytest.mark.parametrize(("earlier_ms", "entries"), [([], 4), (UNEVEN_MS, 14)])
+def test_pieces_are_small_only_on_a_disk_that_has_been_even(earlier_ms, entries):
+    shaper = stalled(*earlier_ms, 10_000)
+    shaper.admit(1, [append("loud", 10_000)] * 50, 10_000)
+    assert len(shaper.release(10_001, is_writing=False)[1]) == entries
+
+
+@pytest.mark.parametrize(("took_ms", "is_held"), [(3, False), (8, True)])
+def test_a_flood_does_not_gather_behind_a_write_that_is_late(took_ms, is_held):
+    shaper = stalled()
+    shaper.written(100, 1, 0)
+    shaper.limit.still_writing(took_ms, 10)
+    shaper.admit(1, [append("loud", 250_000)], 10)
+    assert bool(shaper.held) == is_held
 
 
 @pytest.mark.parametrize("case", [{"quiet_bytes": 500_000}, {"has_resources": False}])
