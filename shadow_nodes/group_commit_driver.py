@@ -19,7 +19,6 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from math import ceil
 from typing import Any, Protocol, TypeVar
 
 from shadow_nodes.core.machine import Machine
@@ -233,17 +232,13 @@ class NodeDriver:
             self.guard(self._begin_batch)
 
     def _release_held(self) -> None:
-        shaper, now, is_writing = self.core.shaper, self._clock.now(), self._write_in_progress is not None
-        for link, messages in shaper.release(now.monotonic_ms, is_writing=is_writing).items():
-            try:
-                self.core.receive_held(link, messages, now)
-            except ProtocolError as error:
-                self._links[link].abort(str(error))
         if self._release_timer is not None:
             self._release_timer.cancel()
-        if shaper.held:
-            wait_ms = shaper.wait_ms(now.monotonic_ms, is_writing=is_writing)
-            self._release_timer = self._loop.call_later(ceil(wait_ms) / 1000, self.wake)
+        wait_ms = self.core.release_held(
+            self.now(), lambda link, why: self._links[link].abort(why), is_writing=self._write_in_progress is not None
+        )
+        if wait_ms is not None:
+            self._release_timer = self._loop.call_later(wait_ms / 1000, self.wake)
 
     def _begin_batch(self) -> None:
         if pulls := self.core.copies.take_pulls():

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import islice
+from math import ceil
 
 import msgspec
 from msgspec.structs import replace
@@ -193,7 +194,7 @@ class NodeCore:
     def disconnected(self, link: LinkId) -> None:
         if held := self.shaper.flush(link, self._now.monotonic_ms):
             with suppress(ProtocolError):  # the link is closed already
-                self.receive_held(link, held, self._now)
+                self._receive_held(link, held, self._now)
         self._links.disconnected(link)
         self._to_list.pop(link, None)
         self._outbox_reads = {key: ask for key, ask in self._outbox_reads.items() if key[0] != link}
@@ -228,8 +229,16 @@ class NodeCore:
             self._links.echo(link)
         self._handle(link, self.shaper.admit(link, messages, now.monotonic_ms), now)
 
-    def receive_held(self, link: LinkId, messages: list[ToNode], now: Now) -> None:
-        """As ``receive``, for those that the shaper has released."""
+    def release_held(self, now: Now, close: Callable[[LinkId, str], None], *, is_writing: bool) -> int | None:
+        """Handles the shaper's due messages. Returns the milliseconds until the next, if it holds any."""
+        for link, messages in self.shaper.release(now.monotonic_ms, is_writing=is_writing).items():
+            try:
+                self._receive_held(link, messages, now)
+            except ProtocolError as error:
+                close(link, str(error))
+        return ceil(self.shaper.wait_ms(now.monotonic_ms, is_writing=is_writing)) if self.shaper.held else None
+
+    def _receive_held(self, link: LinkId, messages: list[ToNode], now: Now) -> None:
         if not self._links.is_superseded(link):
             self._handle(link, messages, now)
 

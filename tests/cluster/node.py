@@ -150,14 +150,14 @@ class Node(Process):
             self._write(self.core.take_batch())
 
     def _release_held(self) -> None:
-        shaper, now, is_writing = self.core.shaper, self.now(), self._writing and not self.core.out_of_room
-        for link, messages in shaper.release(now.monotonic_ms, is_writing=is_writing).items():
-            self.core.receive_held(link, messages, now)
-        if shaper.held:
-            due_ms = ceil(now.monotonic_ms + shaper.wait_ms(now.monotonic_ms, is_writing=is_writing))
-            if not now.monotonic_ms < self._release_ms <= due_ms:
-                self._release_ms = due_ms
-                self.timer(ceil((due_ms - now.monotonic_ms) * MS / self.clock.rate), self.wake)
+        def close(link: int, reason: str) -> None:
+            raise AssertionError(f"link {link}: {reason}")
+
+        now = self.now()
+        wait_ms = self.core.release_held(now, close, is_writing=self._writing and not self.core.out_of_room)
+        if wait_ms is not None and not 0 < self._release_ms - now.monotonic_ms <= wait_ms:
+            self._release_ms = now.monotonic_ms + wait_ms
+            self.timer(ceil(wait_ms * MS / self.clock.rate), self.wake)
 
     @property
     def _writing_ms(self) -> float:
