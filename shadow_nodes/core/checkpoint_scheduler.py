@@ -95,7 +95,7 @@ class SpaceReclaimer:
         """
         found = self._replicas if self._changed is None else self._changed
         self._changed = {shard: replica for shard, replica in found.items() if _rows_are_behind(replica)}
-        ready = [one for one in self._changed.values() if self.load.disk_has_room and not one.delivers_first]
+        ready = [one for one in self._changed.values() if self.load.disk_has_room and not one.skips_periodic_checkpoint]
         for replica in sorted(ready, key=lambda one: not one.has_unsaved_messages)[:shards_max]:
             self._to_show[replica.shard] = self._changed.pop(replica.shard)
 

@@ -104,6 +104,8 @@ DEAD_LETTER_ENTRIES_MAX = 256
 
 SUSPENDED = "waiting for a repair from other nodes: "
 
+PERIODIC_COPIED_BYTES_MAX = CHECKPOINT_COPIED_BYTES_MAX // 64
+"""All shards wait while results are copied. On a slow disk, that leaves more unconfirmed for the next checkpoint."""
 LOG_PER_COPIED_BYTE = 32
 """See ``Replica.waits_for_sessions``."""
 
@@ -765,9 +767,12 @@ class Replica:
         return is_due and self._may_checkpoint and not self.waits_for_sessions
 
     @property
-    def delivers_first(self) -> bool:
-        """Whether a checkpoint would copy so much for the outbox that it should wait for the delivery."""
-        return self.machine.unwritten_outbox_bytes()[1] >= DELIVERED_FIRST_BYTES
+    def skips_periodic_checkpoint(self) -> bool:
+        """Whether it would copy much that is about to go: an undelivered outbox, or unconfirmed results."""
+        return (
+            self.machine.unwritten_outbox_bytes()[1] >= DELIVERED_FIRST_BYTES
+            or self.machine.kept_results_bytes() > PERIODIC_COPIED_BYTES_MAX + self._log_bytes // LOG_PER_COPIED_BYTE
+        )
 
     @property
     def waits_for_sessions(self) -> bool:

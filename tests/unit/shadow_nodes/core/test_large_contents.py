@@ -412,6 +412,22 @@ def test_entries_of_all_shards_that_wait_for_a_slow_disk_are_bounded(node: Node)
     assert not is_refused(shards[-1], "x" * MIB)
 
 
+@pytest.mark.parametrize("is_confirmed", [True, False])
+def test_a_periodic_checkpoint_copies_deleted_messages_only_after_far_more_log(node: Node, is_confirmed: bool) -> None:
+    node.do(Upgrade(3), Configure(Settings(1)), Send([Content("x" * 100 * KIB)] * 3))
+    node.do(Receive(10), Delete([(key, 1) for key in KEYS[:3]]))
+    node.core.room.checkpoint_changed(5)
+    node.write()
+    assert not node.is_checkpointed
+    if is_confirmed:
+        node.confirm()
+    else:
+        node.do(*[Send([Content("x" * 500 * KIB)])] * 3)
+    node.core.room.checkpoint_changed(5)
+    node.write()
+    assert node.is_checkpointed
+
+
 def test_a_periodic_checkpoint_waits_for_the_delivery_of_a_large_move(node: Node) -> None:
     node.do(*moved_by_an_operator(node, 4))
     node.core.room.checkpoint_changed(5)
