@@ -18,6 +18,8 @@ SLOW_MS, STALL_MS, STALL_SYNCS = 3, 15, 3
 EVEN_MS, ONSET_MS = 3_000, 500
 """A stall after so long without close ones begins an *onset* of this length: the disk has probably met its quota. Two
 close stalls then count as steady, and pieces are smaller. Doing so always would cost an uneven disk its throughput."""
+SEARCH_MS = 3_000
+"""If close stalls go on for so long without a confirmed ceiling, writes are whole again: each piece may stall."""
 SYNC_KEPT_MS, BEST_RATE_KEPT = 1_000, 0.99
 """The quickest sync counts for one or two such periods. The best rate ages with each tick."""
 STALLED_SHARE, PROBED_STALLED_SHARE = 0.35, 0.1
@@ -55,6 +57,8 @@ class WriteLimit:
         self._ceiling = self._mean_rate = self._stalled_rate = 0.0
         self._best_rate = 1.0
         self._hold_ms = self._began_ms = self._strikes = self._rest_ms = self._bytes_since_stall = 0
+        self._explained_ms = 0
+        """When a stall last began an onset, or met a confirmed limit."""
         self._stalled_ms = self._written_ms = self._rests_until_ms = self._onset_until_ms = self._uneven_until_ms = -inf
 
     @property
@@ -72,7 +76,8 @@ class WriteLimit:
 
     def still_writing(self, took_ms: float, now_ms: int) -> None:
         late_ms = took_ms - STALL_SYNCS * self.sync_ms
-        if late_ms >= SLOW_MS and (late_ms >= ALWAYS_WARY_MS or self._is_wanted()):
+        is_uneven = self._explained_ms + SEARCH_MS < now_ms < self._uneven_until_ms
+        if late_ms >= ALWAYS_WARY_MS or (late_ms >= SLOW_MS and not is_uneven and self._is_wanted()):
             self.wary_until_ms = now_ms + WARY_MS
 
     def written(self, size_bytes: int, took_ms: float, now_ms: int) -> None:
@@ -111,6 +116,8 @@ class WriteLimit:
         self._stalled_ms, self._bytes_since_stall = now_ms, 0
         if now_ms >= self._uneven_until_ms:
             self._onset_until_ms = now_ms + ONSET_MS
+        if now_ms >= self._uneven_until_ms or (self.rate < inf and self._hold_ms == HOLD_MS):
+            self._explained_ms = now_ms
         if is_close:
             self._uneven_until_ms = now_ms + EVEN_MS
         if self._is_onset:

@@ -270,6 +270,14 @@ def test_a_shadow_behind_a_thinner_link_does_not_delay_the_clients_of_its_region
     assert goodput(sends, 4, 12) > 0.9 * min(load, 1) * 150
 
 
+def test_huge_sends_from_two_regions_do_not_expire_on_a_slow_link():
+    world = LoadedWorld(Capacities(link=2.5e6))
+    sends = [world.produce(region, [0], 1_000_000, 2.5, 25) for region in "bc"]
+    world.run_until(36)
+    assert "failed" not in statuses(*sends)
+    assert sum(goodput(some, 8, 25) for some in sends) > 0.8 * 2.5
+
+
 def test_a_backlog_drains_from_the_nearby_shadow_faster_than_a_link_could_carry_it():
     world = LoadedWorld(LINK)
     world.produce("a", [1], 10_000, 250, 6)

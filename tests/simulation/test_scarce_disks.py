@@ -5,6 +5,8 @@ import pytest
 from shadow_nodes.core import write_shaper
 from tests.cluster.loop import MS
 from tests.simulation.overload.costs import Capacities
+from tests.simulation.overload.drain import DrainWorld
+from tests.simulation.overload.peak import PeakWorld
 from tests.simulation.overload.world import LoadedWorld, goodput, percentile
 from tests.simulation.plan import make_plan
 from tests.simulation.world import World
@@ -56,6 +58,20 @@ def test_an_uneven_disk_is_not_limited_to_less_than_a_link_carries(slow_share, s
     _, sends = flood(world, 50_000, 20)
     world.run_until(20)
     assert goodput(sends, 6, 20) > 0.8 * RATE / 50_000
+
+
+def test_a_disk_that_stalls_whatever_the_size_gets_whole_writes_again():
+    world = LoadedWorld(Capacities())
+    world.write = lambda node, written: node.timer(world.random.choice((2, 80)) * MS, written)
+    _, sends = flood(world, 40_000, 23, 3e6)
+    world.run_until(23)
+    assert goodput(sends, 8, 23) > 0.9 * 3e6 / 40_000
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("kind", "seed"), [(DrainWorld, 268108), (DrainWorld, 268165), (PeakWorld, 267480)])
+def test_a_quota_is_found_before_quiet_calls_suffer(kind, seed):
+    assert kind(seed).run().violations == []
 
 
 @pytest.mark.parametrize(("least_ms", "most_ms"), [(2, 35), (50, 50)])

@@ -42,7 +42,7 @@ GROW_GAIN, SHRINK_GAIN = 0.5, 0.25
 """Of the error, per round trip. With more, the rate overshoots, and a router drops packets."""
 LARGE_BYTES = 64 * KIB
 """Such operations grow a window no faster than they shrink it. One too many is a long queue."""
-LATENCY_MS_MAX = 1_200
+LATENCY_MS_MAX = 1_500
 """Beyond it, a window shrinks to one of them on each hop. The slack of several managers would make calls expire."""
 HUGE_BYTES = 256 * KIB
 HOP_BYTES_MIN = 1_280 * KIB
