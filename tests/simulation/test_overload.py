@@ -417,3 +417,11 @@ def test_an_idle_processor_is_not_blamed_when_all_links_are_thin():
     for link in env.links.nodes.values():
         link.round_trip = SimpleNamespace(queued_ms=80)
     assert bottleneck_of(env, "ma", env.links.nodes).resource == "link"
+
+
+def test_a_processor_with_headroom_is_not_blamed_because_a_lagging_replicas_link_is_idle():
+    world = LoadedWorld(LINK)
+    world.run_until(1)
+    env = world.managers["ma"].core.env
+    env.cpu, env.links.nodes["nb"].round_trip = 0.4, SimpleNamespace(queued_ms=15)
+    assert str(bottleneck_of(env, "ma", env.links.nodes)) == "the link from ma to nb"

@@ -65,4 +65,8 @@ def bottleneck_of(env: Environment, owner: str, nodes: Collection[str]) -> Bottl
     queued_ms -= 2 * min(at_owner, default=0)  # no link explains that one: the owner or its node is slow
     if queued_ms >= DELAY_MS / 2 or max(cpu, node_cpu, disk_busy) < IDLE_SHARE:
         return Bottleneck(LINK, link_name)
-    return Bottleneck(DISK, disk) if disk_busy > min(BUSY_DISK_SHARE, max(cpu, node_cpu)) else busiest
+    if disk_busy > min(BUSY_DISK_SHARE, max(cpu, node_cpu)):
+        return Bottleneck(DISK, disk)
+    # a replica that has fallen behind has an idle link, but is in no quorum
+    queued_ms, node = max(((ms - min(at_owner, default=0), one) for one, ms in delays.items()), default=(0, ""))
+    return Bottleneck(LINK, f"{owner} to {node}") if queued_ms >= DELAY_MS / 2 else busiest
