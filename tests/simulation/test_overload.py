@@ -9,9 +9,11 @@ import pytest
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.overload import congestion_window
 from distribution_manager.core.overload.bottleneck import bottleneck_of
+from distribution_manager.core.overload.cpu_scheduler import CALL_COST
 from distribution_manager.core.routing import router
 from shadowq.protocol.commands import Content, Receive, Send
 from tests.cluster.loop import MS
+from tests.simulation.bounds import bounds
 from tests.simulation.overload.costs import Capacities
 from tests.simulation.overload.drain import DrainWorld
 from tests.simulation.overload.peak import PeakWorld
@@ -276,6 +278,16 @@ def test_huge_sends_from_two_regions_do_not_expire_on_a_slow_link():
     world.run_until(36)
     assert "failed" not in statuses(*sends)
     assert sum(goodput(some, 8, 25) for some in sends) > 0.8 * 2.5
+
+
+def test_calls_that_have_waited_for_the_cpu_are_not_refused_for_the_link_afterwards():
+    world = LoadedWorld(Capacities(link=2e6, manager_cpu=290 * (10_000 + CALL_COST)))
+    world.produce("a", [0], 100, 20, 14)
+    with bounds({"round_cost": 4 * CALL_COST}):
+        sends = world.produce("a", [1], 10_000, 400, 14)
+        world.run_until(23)
+    assert "failed" not in statuses(sends)
+    assert percentile([call for call in sends if call.status != "ok"], 0.95) < 1
 
 
 def test_a_backlog_drains_from_the_nearby_shadow_faster_than_a_link_could_carry_it():

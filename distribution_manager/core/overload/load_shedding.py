@@ -66,10 +66,10 @@ class LoadShedding:
         """Whether low latency matters more than large batches."""
         return self.quiet_clients.exist or self.is_paced
 
-    def must_refuse(self, queue: FairQueue[Any], waiter: Waiter[Any]) -> bool:
+    def must_refuse(self, queue: FairQueue[Any], waiter: Waiter[Any], margin: float = 1) -> bool:
         if not waiter.refusable:
             return False
-        return queue.is_too_long(waiter.flow, waiter.cost, waiter.since_ms) or not queue.has_room(waiter.flow)
+        return queue.is_too_long(waiter.flow, waiter.cost, waiter.since_ms, margin) or not queue.has_room(waiter.flow)
 
     def refuse_early(self, flow: FlowId, bottleneck: Bottleneck, waited_ms: int = 0) -> None:
         """``waited_ms``: by the flow's oldest call."""

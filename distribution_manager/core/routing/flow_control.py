@@ -28,6 +28,8 @@ from shadowq.protocol.saturation import LINK, Bottleneck
 
 RESERVE_BYTES = 16 * KIB
 """Beyond a full window, for the flows that have nothing waiting."""
+SECOND_QUEUE_MARGIN = 1.4
+"""Calls that have waited for the CPU would be refused late. So they may wait longer, and new ones are refused."""
 LARGE_RESULT_BYTES = 2 * KIB
 HARMLESS_MS = 120
 """Without quiet clients, operations that take no longer, with their wait, are no reason to hold others back.
@@ -157,8 +159,10 @@ class FlowControl:
         refusable = _is_refusable(request)
         waiter = Waiter(request, flow, request.cost, now_ms, refusable, 1 + len(request.origin.bundled))
         if self._shedding.must_refuse(path.queue, waiter):
-            self.refuse(request, path.bottleneck)
-            return
+            if not self._shedding.is_paced or self._shedding.must_refuse(path.queue, waiter, SECOND_QUEUE_MARGIN):
+                self.refuse(request, path.bottleneck)
+                return
+            self._refuse_early(request, path.bottleneck)
         request.waiter = waiter
         path.queue.push(waiter)
         if refusable and flow[2] == SENDS and request.origin.number:
@@ -166,15 +170,18 @@ class FlowControl:
 
     def refuse(self, request: PacedRequest, bottleneck: Bottleneck | None = None) -> None:
         """Without a ``bottleneck``, the request has found no memory to wait in."""
-        now_ms, queue = self._env.now.monotonic_ms, self._env.directory.metadata(request.shard)
         if bottleneck is None:
             path = self._path_of(request)
-            bottleneck = path.bottleneck if path.queue.is_moving(now_ms) else self._shedding.memory
-        if queue is not None and queue.shards == 1:
-            self._shedding.refuse_early(self._flow_of(request), bottleneck)
+            bottleneck = path.bottleneck if path.queue.is_moving(self._env.now.monotonic_ms) else self._shedding.memory
+        self._refuse_early(request, bottleneck)
         self._shedding.count_refusal(bottleneck, 1 + len(request.origin.bundled))
         request.bottleneck = bottleneck
         request.finish(Verdict.DONE, OVERLOADED)
+
+    def _refuse_early(self, request: Request, bottleneck: Bottleneck) -> None:
+        queue = self._env.directory.metadata(request.shard)
+        if queue is not None and queue.shards == 1:
+            self._shedding.refuse_early(self._flow_of(request), bottleneck)
 
     def withdraw(self, origin: Origin) -> None:
         """The client has hung up."""
