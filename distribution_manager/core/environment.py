@@ -143,7 +143,7 @@ class Environment:
         self.cpu_running = 1.0
         """The same without the waiting; 1 if that is not measured."""
         self.lacks_bandwidth = False
-        """Whether calls wait for a link, here or at another manager."""
+        """Whether calls have lately waited for a link, here or at another manager."""
         self.saturations: tuple[Saturation, ...] = ()
         """What this manager's clients have been waiting for since at least a second, the longest wait first."""
         self.refusals = Counter[str]()

@@ -43,6 +43,8 @@ STUCK_LATENCIES = 4
 """An operation leaves the window if its path is silent, or others overtake it, for STUCK_MS plus so many latencies."""
 STUCK_BYTES_MAX = 64 * KIB
 """A shard with more of those gets nothing until one has ended."""
+SCARCE_LINK_KEPT_MS = 5_000
+"""Reports of a saturated link pause while its queue moves."""
 PATH_KEPT_MS = 600_000
 OVERLOADED = Refused(Refusal.WAITING_FULL)
 
@@ -76,6 +78,7 @@ class FlowControl:
         self._known: dict[ShardKey, Path] = {}
         self._stuck: set[ShardKey] = set()
         self._prefers_batches, self._crowded_until_ms = False, 0
+        self._scarce_until_ms = 0
 
     # --- the way in ------------------------------------------------------------------------------------------------
 
@@ -301,9 +304,10 @@ class FlowControl:
             elif not path.window.flight and now_ms - path.used_ms > PATH_KEPT_MS:
                 del self._paths[key]
                 self._known.clear()
-        scarce = [one.bottleneck for one in (*env.saturations, *env.links.saturations())]
-        scarce += [path.bottleneck for path in self._paths.values() if path.queue.flows]
-        env.lacks_bandwidth = any(one.resource == LINK for one in scarce)
+        if any(one.bottleneck.resource == LINK for one in (*env.saturations, *env.links.saturations())):
+            self._scarce_until_ms = now_ms + SCARCE_LINK_KEPT_MS
+        awaited = (path.bottleneck.resource for path in self._paths.values() if path.queue.flows)
+        env.lacks_bandwidth = now_ms < self._scarce_until_ms or LINK in awaited
 
     def _shed(self, path: Path, now_ms: int) -> None:
         shed = [self._dequeued(waiter.item) for waiter in path.queue.shed(now_ms)]
