@@ -58,6 +58,9 @@ from shadowq.protocol.limits import NO_PROGRESS_MS, OPERATION_HOLD_MS
 from shadowq.protocol.link_reports import DOWN_MS
 from shadowq.protocol.node_messages import Completed
 
+REDIRECTS_MS = 1_000
+"""A manager that asks a former owner later probably cannot reach the new one."""
+
 OnAnswer = Callable[[Request, Verdict, Result | None, Summary | None], None]
 _ASK_AGAIN = (Verdict.RETRY, Verdict.NOT_OWNER, Verdict.BACKLOG)
 _DONE = Verdict.DONE
@@ -158,7 +161,7 @@ class Router:
         self.relayed_ms: dict[ShardKey, int] = {}
         """When a third manager last brought an answer of the shard's owner, within NO_PROGRESS_MS."""
         self.lost_ms: dict[ShardKey, int] = {}
-        """When this manager ceased to own each shard, within OPERATION_HOLD_MS."""
+        """When this manager ceased to own each shard, within REDIRECTS_MS."""
         self._waiting_bytes = shedding.waiting_bytes
         self._quiet_clients = shedding.quiet_clients
         self._passing_bytes = WaitingBytes()
@@ -485,8 +488,8 @@ class Router:
                     self._env.directory.refute_hint(request.shard, owner)
             else:  # the answer is that of a relay
                 self._found_no_way(request)
-        elif message.owner == owner:  # a successor serves before etcd names it
-            self._env.directory.hint(request.shard, message.epoch, owner)
+        elif message.owner == owner or (message.owner and message.verdict is Verdict.RETRY):
+            self._env.directory.hint(request.shard, message.epoch, message.owner)  # it serves before etcd names it
         if message.verdict is _DONE and message.owner and message.owner.manager != request.forwarded_to:
             self.relayed_ms[request.shard] = self._env.now.monotonic_ms
         if message.verdict is not Verdict.DELEGATED:
@@ -642,7 +645,7 @@ class Router:
         self._quiet_clients.review(now_ms)
         self.flow.sweep(request for mine in self._mine.values() for request in mine.values())
         self.relayed_ms = {shard: at_ms for shard, at_ms in self.relayed_ms.items() if now_ms - at_ms < NO_PROGRESS_MS}
-        self.lost_ms = {shard: at_ms for shard, at_ms in self.lost_ms.items() if now_ms - at_ms < OPERATION_HOLD_MS}
+        self.lost_ms = {shard: at_ms for shard, at_ms in self.lost_ms.items() if now_ms - at_ms < REDIRECTS_MS}
         self._recalled = {number: entry for number, entry in self._recalled.items() if not entry[0].finished}
         for shard, requests in list(self._waiting.items()):
             left = [request for request in requests if not request.finished]
