@@ -86,7 +86,7 @@ class FragmentWindow:
         self._returns_s.append(self._wait_on_return_s(arrived_s - sent_s, trip_s - self._least_s))
         base_s, delay_s = self._least_s + self._foreign_s, self._delay_s
         self._trips_s.append(trip_s)
-        late_s = min(self._trips_s) - base_s - delay_s
+        late_s = min(self._trips_s) - min(self._returns_s) - base_s - delay_s
         self._ramps_up = trip_s < self._least_s + delay_s / 4
         gain = RAMP_GAIN if self._ramps_up else GAIN * min(1, -late_s / min(self._trips_s))
         least_bytes = max(SIZE_BYTES_MIN, self._bytes_per_s * (base_s + min(self._returns_s) + delay_s / 2))
@@ -94,7 +94,7 @@ class FragmentWindow:
         self._size = max(least_bytes, min(most_bytes, self._size + gain * size_bytes))
         self._period_bytes += size_bytes
         if self._size == least_bytes:
-            self._late_byte_s += size_bytes * min(late_s - min(self._returns_s), base_s + delay_s)  # less for a stall
+            self._late_byte_s += size_bytes * min(late_s, base_s + delay_s)  # less for a stall
 
     def _wait_on_return_s(self, one_way_s: float, waited_s: float) -> float:
         """It is not foreign, or links in opposite directions would allow for each other's queues, and keep growing.

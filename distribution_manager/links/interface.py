@@ -33,7 +33,7 @@ class LinkEvents:
     manager_hung_up: Callable[[ConnectionId], None]
     cluster_version: Callable[[], int]
     pacing: Callable[[str, float], LinkEstimate | None]
-    """Whether large frames for this peer should leave in fragments: see interleaving.py."""
+    """None unless a frame of this size for this peer should leave in fragments: see interleaving.py."""
 
 
 class PeerLinks(Protocol[Out]):

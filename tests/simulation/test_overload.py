@@ -17,6 +17,7 @@ from tests.simulation.bounds import bounds
 from tests.simulation.overload.costs import Capacities
 from tests.simulation.overload.drain import DrainWorld
 from tests.simulation.overload.peak import PeakWorld
+from tests.simulation.overload.tenants import TenantsWorld
 from tests.simulation.overload.world import LoadedWorld, goodput, percentile
 
 SIZE, PER_S = 50_000, 60
@@ -288,6 +289,22 @@ def test_calls_that_have_waited_for_the_cpu_are_not_refused_for_the_link_afterwa
         world.run_until(23)
     assert "failed" not in statuses(sends)
     assert percentile([call for call in sends if call.status != "ok"], 0.95) < 1
+
+
+@pytest.mark.parametrize("size", [30_000, 250_000])
+def test_a_route_that_becomes_longer_keeps_its_throughput(size):
+    world = LoadedWorld(LINK)
+    sends, _ = world.produce("a", [0], size, 0.8 * LINK.link / size, 20), world.produce("a", [1], 100, 5, 20)
+    world.run_until(6)
+    world.network.added_us.update({(a, b): 15 * MS for a in world.processes for b in world.processes if a[1] != b[1]})
+    world.run_until(21)
+    assert statuses(sends) == {"ok"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [7, 13, 46])
+def test_floods_of_several_owners_share_a_link(seed):
+    assert TenantsWorld(seed).run().violations == []
 
 
 def test_a_backlog_drains_from_the_nearby_shadow_faster_than_a_link_could_carry_it():

@@ -37,6 +37,8 @@ BASE_KEPT_MS = 5_000
 CONGESTION_KEPT_MS = 2 * HEARTBEAT_INTERVAL_MS
 THIN_BYTES, THIN_KEPT_MS = 2 * CREDIT_BYTES_MIN, 10_000
 """A congested link is *thin* until it fits a larger window. A few pieces are a long queue there."""
+BEHIND_KEPT_MS = 1_000
+"""A node is *behind* if it lacks half a piece of committed entries. No quorum then depends on its link."""
 
 assert 2 * PIECE_BYTES < CREDIT_BYTES_MIN < CREDIT_BYTES_FIRST < CREDIT_BYTES_MAX
 
@@ -67,7 +69,7 @@ class LinkCredit:
         self.sent_bytes = self._pinged_bytes = self._arrived_bytes = 0
         self.unchecked_bytes = PIECE_BYTES
         self.waiting: OrderedDict[ShardKey, None] = OrderedDict()
-        self.congested_until_ms = self.thin_until_ms = 0
+        self.congested_until_ms = self.thin_until_ms = self.behind_until_ms = 0
         self._window_bytes = self._limit_bytes = CREDIT_BYTES_FIRST
         self._piece_bytes = self.carried_bytes = 0
         self._pings: deque[_OpenPing] = deque()

@@ -8,9 +8,6 @@ from distribution_manager.core.overload.congestion_window import LARGE_BYTES
 from distribution_manager.core.overload.quiet_clients import QuietClients
 from shadowq.protocol import versions
 
-NEAR_MS = 80
-"""On a longer round trip, a second slow start would get bursts refused, and a short queue matters less."""
-
 
 def pacing_of(env: Environment, clients: QuietClients, peer: str, frame_bytes: float) -> LinkEstimate | None:
     """None: the frame is sent whole."""
@@ -21,7 +18,7 @@ def pacing_of(env: Environment, clients: QuietClients, peer: str, frame_bytes: f
         return None
     now_ms, trip_ms, credit = env.now.monotonic_ms, link.round_trip.least_ms, env.links.credits.get(peer)
     is_large = frame_bytes >= LARGE_BYTES and clients.have_large_operations(now_ms)
-    is_thin = credit is not None and now_ms < credit.thin_until_ms
-    if is_large or is_thin or (env.lacks_bandwidth and link.round_trip.floor_ms <= NEAR_MS):
+    is_outrun = credit is not None and now_ms < min(credit.thin_until_ms, credit.behind_until_ms)
+    if is_large or is_outrun:
         return LinkEstimate(trip_ms, 0 if credit is None else credit.carried_bytes)
     return None

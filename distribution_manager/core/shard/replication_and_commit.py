@@ -16,7 +16,7 @@ from operator import attrgetter
 import msgspec
 from msgspec.structs import replace
 
-from distribution_manager.core.cluster.link_credit import PIECE_BYTES
+from distribution_manager.core.cluster.link_credit import BEHIND_KEPT_MS, PIECE_BYTES
 from distribution_manager.core.cluster.quorum import JointQuorum, quorum
 from distribution_manager.core.cluster.records import ReplicaId
 from distribution_manager.core.environment import Environment
@@ -381,6 +381,8 @@ class Replication:
             self._copy_from_another(follower)
             self._env.flush_soon(self.shard)  # it sets the alarm at which that is repeated
             return False
+        if 2 * (self.commit_seq - follower.matched) * self.window_bytes >= PIECE_BYTES * len(self.window):
+            credit.behind_until_ms = self._env.now.monotonic_ms + BEHIND_KEPT_MS
         if not (credit.is_left or (credit.may_be_overdrawn and self._lacks_little(follower))):
             credit.waiting[self.shard] = None
             return False
