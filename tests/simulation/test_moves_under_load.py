@@ -40,7 +40,7 @@ def test_a_log_that_is_slow_to_arrive_is_fetched_once():
 
 
 @pytest.mark.parametrize("is_manual", [True, False], ids=["manual", "automatic"])
-def test_a_queue_moves_to_its_clients_although_their_replica_lags(is_manual):
+def test_a_queue_moves_to_its_clients_behind_a_saturated_link(is_manual):
     world = LoadedWorld(Capacities(link=5e6))
     until_s = 20 if is_manual else 35
     sends = flood(world, "b", 250_000, until_s)
@@ -50,20 +50,6 @@ def test_a_queue_moves_to_its_clients_although_their_replica_lags(is_manual):
     assert world.shards[0] not in world.managers["ma"].owners
     world.run_until(until_s + 10)
     assert_moved_without_failure(world, sends)
-
-
-def test_commits_stop_waiting_for_a_future_primary_that_falls_silent():
-    world = LoadedWorld(Capacities(link=5e6))
-    sends = flood(world, "b", 250_000, 15)
-    promote(world, 8)
-    world.run_until(8.2)
-    replication = world.managers["ma"].core.ownership.leader(world.shards[0]).replication
-    assert replication.pace_of is not None
-    world.network.cut_ways([way for other in world.processes for way in (("nb", other), (other, "nb"))])
-    world.run_until(10)
-    assert replication.pace_of is None
-    world.run_until(25)
-    assert [send for send in sends if send.status == "failed"] == []
 
 
 @pytest.mark.parametrize("seed", [1, 2])

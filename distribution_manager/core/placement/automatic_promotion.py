@@ -239,8 +239,6 @@ class Promoter:
         """Under a steady load, a far replica always lacks the last commits. That is no lag."""
         site, watched = placement.sites[0], self._watched.get(leader.shard)
         through_seq = watched.earlier_seq if watched is not None and watched.leader is leader else None
-        if leader.membership.pacer.can_make_room_for(site.node):
-            through_seq = 0
         has_manager = site.region == self._env.region or bool(self._handoffs.well_managers_in(site.region))
         return not site.unfit and has_manager and leader.is_current_voter(site.node, through_seq)
 

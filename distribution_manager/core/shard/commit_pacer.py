@@ -2,9 +2,8 @@
 
 Under a steady load the nearest replicas commit, so a farther one always lacks the last entries.
 Model: the replica is watched for MEMBERSHIP_RETRY_MS. If it then holds what was committed before, commits wait for it,
-until the change has begun. Behind a saturated link, a replica never makes up its lag. So for a future primary, commits
-advance at half its pace until it has.
-Invariant: commits wait no longer than a timeout without its progress, and never for a replica that is far behind.
+until the change has begun.
+Invariant: commits wait no longer than the replica's timeout, and never for a replica that is far behind.
 """
 
 from __future__ import annotations
@@ -12,15 +11,10 @@ from __future__ import annotations
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import MEMBERSHIP_RETRY_MS, RESULT_BOUND_MS
 from distribution_manager.core.shard.replication_and_commit import Replication
-from shadowq.protocol.commands import decode_entry
-
-LAG_MS_MAX = 5_000
-"""It takes twice as long to make up, and a promotion is given up after that."""
-PROGRESS_MS = 2 * MEMBERSHIP_RETRY_MS
 
 
 class Pacer:
-    __slots__ = ("_env", "_looked_ms", "_looked_seq", "_matched", "_replication", "_until_ms")
+    __slots__ = ("_env", "_looked_ms", "_looked_seq", "_replication", "_until_ms")
 
     def __init__(self, env: Environment, replication: Replication) -> None:
         self._env = env
@@ -28,26 +22,7 @@ class Pacer:
         self._looked_ms = -2 * MEMBERSHIP_RETRY_MS
         self._looked_seq = 0
         """What was committed at ``_looked_ms``."""
-        self._until_ms = self._matched = 0
-
-    def can_make_room_for(self, node: str) -> bool:
-        """Whether the node lags a little while bandwidth is scarce."""
-        replication = self._replication
-        if not (self._env.lacks_bandwidth and replication.keeps_up(node)):
-            return False
-        matched = replication.followers[node].matched
-        if not replication.base.seq <= matched < replication.commit_seq:
-            return False
-        lacked = decode_entry(replication.window[matched - replication.base.seq].data)
-        return self._env.now.monotonic_ms + replication.clock_offset_ms - lacked.now_ms <= LAG_MS_MAX
-
-    def make_room_for(self, node: str) -> None:
-        """As ``wait_for``, if ``can_make_room_for``."""
-        replication, follower = self._replication, self._replication.followers[node]
-        if replication.pace_of is None and follower.matched != self._matched:
-            replication.pace_of, replication.pace_meets_seq = follower, 2 * replication.commit_seq - follower.matched
-        if replication.pace_of is follower and follower.matched != self._matched:
-            self._matched, self._until_ms = follower.matched, self._env.now.monotonic_ms + PROGRESS_MS
+        self._until_ms = 0
 
     def wait_for(self, node: str) -> None:
         """Watches the node, and then makes commits wait for it. Call it at each wake, while the node lacks entries."""
@@ -57,7 +32,7 @@ class Pacer:
         follower, passed_ms = replication.followers[node], now_ms - self._looked_ms
         if passed_ms >= MEMBERSHIP_RETRY_MS:
             if passed_ms < 2 * MEMBERSHIP_RETRY_MS and self._looked_seq <= follower.matched < replication.commit_seq:
-                replication.pace_of, replication.pace_meets_seq = follower, 0
+                replication.pace_of = follower
                 self._until_ms = now_ms + self._env.timeout_ms(node, RESULT_BOUND_MS)
                 self._env.wake(replication.shard, self._until_ms)
             self._looked_ms, self._looked_seq = now_ms, replication.commit_seq

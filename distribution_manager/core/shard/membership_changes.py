@@ -339,10 +339,7 @@ class Membership:
             return None
         if any(follower.node == node for follower in self._replication.current_voters()):
             return self._with_primary(node, cause)
-        if self.pacer.can_make_room_for(node):
-            self.pacer.make_room_for(node)
-        else:
-            self.pacer.wait_for(node)
+        self.pacer.wait_for(node)
         self._env.wake(self._shard, now_ms + MEMBERSHIP_RETRY_MS)
         return None
 

@@ -91,8 +91,6 @@ class Replication:
         self.voters = JointQuorum()
         self.pace_of: Follower | None = None
         """Commits wait for this follower, too: see commit_pacer.py."""
-        self.pace_meets_seq = 0
-        """Up to here, they instead advance half as fast as that follower."""
         self.acting = ""
         """The node that computes the results: the primary, unless it is out of reach or slow."""
         self.window: deque[WindowEntry] = deque(entries)
@@ -290,13 +288,13 @@ class Replication:
             follower.stream()
         if self._kept_bytes:  # an idle shard commits nothing that would trim it
             self._trim()
-        return (follower.matched > self.commit_seq or follower is self.pace_of) and self.advance()
+        return follower.matched > self.commit_seq and self.advance()
 
     def advance(self) -> bool:
         """Commits what the quorums hold. Returns whether more is committed now."""
         seq = self._ballots[0].held() if len(self._ballots) == 1 else min(map(_Ballot.held, self._ballots), default=0)
         if self.pace_of is not None:
-            seq = min(seq, max(self.pace_of.matched, (self.pace_of.matched + self.pace_meets_seq + 1) // 2))
+            seq = min(seq, self.pace_of.matched)
         if seq <= self.commit_seq:
             return False
         position = self.position_at(seq)
