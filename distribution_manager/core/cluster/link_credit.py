@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 from collections.abc import Iterator
-from math import inf
+from math import exp, inf
 from typing import NamedTuple
 
 from shadowq.protocol.commands import ShardKey
@@ -25,6 +25,8 @@ CREDIT_BYTES_MIN = 512 * KIB
 CREDIT_BYTES_FIRST = 2 * MIB
 CREDIT_BYTES_MAX = 16 * MIB
 UNWRITTEN_BYTES_MAX = 8 * MIB
+FAST_DISK_TIMES, WRITTEN_MS = 3, 1_000
+"""A node may have up to so many times that unwritten, if it has written as much in about the last WRITTEN_MS."""
 DISK_POLL_MS = 10
 """How soon a node with more unwritten entries than that is asked again."""
 QUEUEING_MS = 30
@@ -74,7 +76,8 @@ class LinkCredit:
         self._piece_bytes = self.carried_bytes = 0
         self._pings: deque[_OpenPing] = deque()
         self._base_ms = inf
-        self._drained_ms = 0
+        self._drained_ms = self._answered_ms = self._written_bytes = 0
+        self._lately_written_bytes = 0.0
         self._drain_to_bytes: int | None = None
 
     @property
@@ -122,11 +125,18 @@ class LinkCredit:
         self._measure(ping, now_ms, own_cpu)
         self._arrived_bytes = ping.sent_bytes
         is_draining = self._drain_to_bytes is not None and not self._is_drained
-        if is_draining or pong.unwritten_bytes > UNWRITTEN_BYTES_MAX:
+        self._count_written(ping.sent_bytes - pong.unwritten_bytes, now_ms)
+        fast_bytes = min(self._lately_written_bytes, FAST_DISK_TIMES * UNWRITTEN_BYTES_MAX)
+        if is_draining or pong.unwritten_bytes > max(UNWRITTEN_BYTES_MAX, fast_bytes):
             self._limit_to(0)
         else:  # a piece returns its credit only when all of it has arrived: the link must not idle meanwhile
             self._limit_to(self._arrived_bytes + self._window_bytes + self._piece_bytes)
         return ping.is_heartbeat
+
+    def _count_written(self, total_bytes: int, now_ms: int) -> None:
+        self._lately_written_bytes *= exp((self._answered_ms - now_ms) / WRITTEN_MS)
+        self._lately_written_bytes += total_bytes - self._written_bytes
+        self._written_bytes, self._answered_ms = total_bytes, now_ms
 
     def _measure(self, ping: _OpenPing, now_ms: int, own_cpu: float) -> None:
         """The window grows at once. It shrinks by at most half per round trip, and only if entries have queued."""

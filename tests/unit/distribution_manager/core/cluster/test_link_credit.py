@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from math import inf
+from unittest.mock import Mock
 
 import pytest
 
@@ -147,3 +148,16 @@ def test_results_that_are_slow_to_arrive_are_sent_once_by_each_replica_at_most()
     world.run(5_000)
     assert world.done == 1
     assert sum(isinstance(one, Answered) and bool(one.answers) for *_, one in world.sent) <= 3
+
+
+@pytest.mark.parametrize(
+    ("mib_per_s", "unwritten_mib", "has_credit"), [(5, 7, True), (5, 9, False), (100, 20, True), (100, 25, False)]
+)
+def test_only_a_fast_disk_may_have_much_unwritten(mib_per_s: int, unwritten_mib: int, has_credit: bool) -> None:
+    credit = link_credit.LinkCredit()
+    credit.sent_bytes = unwritten_mib * MIB
+    for now_ms in range(0, 3_000, 10):
+        credit.sent_bytes += mib_per_s * MIB // 100
+        credit.pinged(now_ms, is_heartbeat=False)
+        credit.answered(Mock(sent_at=now_ms, unwritten_bytes=unwritten_mib * MIB), now_ms + 1, 0)
+    assert credit.is_left == has_credit
