@@ -38,8 +38,8 @@ class FragmentWindow:
         self._sent_s = self._paced_s = self._period_ends_s = -inf
         self._least_s, self._foreign_s = inf, 0.0
         """The base round trip is their sum."""
-        self._least_one_way_s = inf
-        """It includes the offset between the clocks."""
+        self._least_one_way_s = -inf
+        """It includes the offset between the clocks. At first, all of a wait counts as on the way there."""
         self._trips_s = deque[float](maxlen=FILTERED_TRIPS)
         self._returns_s = deque[float](maxlen=FILTERED_TRIPS)
         self._ramps_up = True

@@ -97,7 +97,8 @@ class Interleaver(Generic[M]):
         for one in list(islice(self._waiting, SEARCHED_MAX)):
             if one.stream is _Order.BARRIER:
                 break
-            if one.stream in blocked or one.sent_bytes or len(one.frame) > self._overtaking_bytes:
+            is_paced = one.sent_bytes or (len(blocked) == 1 and len(one.frame) >= PACED_FRAME_BYTES_MIN)  # it is next
+            if is_paced or one.stream in blocked or len(one.frame) > self._overtaking_bytes:
                 blocked.add(one.stream)
             else:
                 self._overtaking_bytes -= len(one.frame)
