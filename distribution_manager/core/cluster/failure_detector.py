@@ -139,6 +139,8 @@ class ManagerLink:
         self.load: ManagerLoad | None = None
         self.view: View | None = None
         self.heard_ms = self.pulsed_ms = now_ms
+        self.large_ms = -inf
+        """When a large operation was last forwarded over it."""
         self.lapsed = False
         """Its answers to pulses are overdue."""
         self.round_trip = round_trip

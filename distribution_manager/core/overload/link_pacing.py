@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from distribution_manager.core.cluster.failure_detector import ManagerLink
 from distribution_manager.core.cluster.link_credit import BUSY_CPU, LinkEstimate
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.overload.congestion_window import LARGE_BYTES
-from distribution_manager.core.overload.quiet_clients import QuietClients
+from distribution_manager.core.overload.quiet_clients import REMEMBERED_MS, QuietClients
 from shadowq.protocol import versions
 
 
@@ -17,7 +18,8 @@ def pacing_of(env: Environment, clients: QuietClients, peer: str, frame_bytes: f
     if link is None or link.region == env.region or not link.round_trip.samples:
         return None
     now_ms, trip_ms, credit = env.now.monotonic_ms, link.round_trip.least_ms, env.links.credits.get(peer)
-    is_large = frame_bytes >= LARGE_BYTES and clients.have_large_operations(now_ms)
+    large_ms = link.large_ms if isinstance(link, ManagerLink) else clients.large_ms
+    is_large = frame_bytes >= LARGE_BYTES and now_ms - large_ms < REMEMBERED_MS
     is_outrun = credit is not None and now_ms < min(credit.thin_until_ms, credit.behind_until_ms)
     if is_large or is_outrun:
         return LinkEstimate(trip_ms, 0 if credit is None else credit.carried_bytes)

@@ -34,9 +34,6 @@ class QuietClients:
         elif len(costs) < CLIENTS_MAX:
             self.exist, costs[client] = bool(costs), cost
 
-    def have_large_operations(self, now_ms: int) -> bool:
-        return now_ms - self.large_ms < REMEMBERED_MS
-
     def review(self, now_ms: int) -> None:
         seen = {client: now_ms if cost else self._active_ms[client] for client, cost in self._costs.items()}
         self._active_ms = {client: at_ms for client, at_ms in seen.items() if now_ms - at_ms < REMEMBERED_MS}

@@ -415,6 +415,8 @@ class Router:
         if owner is None or request.hops <= 0 or not self._choose_way(request, owner):
             return False
         request.nearby = nearby_replica(self._env, request, self._avoided_ms)
+        if request.size_bytes >= LARGE_BYTES and (link := self._env.links.managers.get(request.forwarded_to)):
+            link.large_ms = self._env.now.monotonic_ms
         self._forward_number += 1
         request.forwarded = self._forward_number
         request.forwarded_ms = self._env.now.monotonic_ms

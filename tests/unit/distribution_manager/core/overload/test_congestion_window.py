@@ -1,4 +1,4 @@
-"""What a late quiet operation does to a window. tests/simulation/test_overload.py has whole paths."""
+"""What late operations do to a window. tests/simulation/test_overload.py has whole paths."""
 
 import pytest
 
@@ -51,3 +51,12 @@ def test_a_latency_just_above_the_harmless_one_neither_cuts_the_window_nor_begin
     for sent_ms in range(100, 5_000, 20):
         window.acknowledged(64 * KIB, sent_ms, sent_ms + (130 if sent_ms % 500 else 110), True, harmless_ms=120)
         assert window.limit > 5 * MIB
+
+
+def test_huge_operations_that_take_seconds_get_no_more_than_one_place_on_each_hop():
+    window = CongestionWindow(lambda: 0)
+    window.to_owner_ms = 40
+    for now_ms in range(3_000, 60_000, 1_000):
+        window.flight = int(window.size)
+        window.acknowledged(1_000_000, now_ms - 3_000, now_ms, True)
+        assert window.size <= 3_000_000
