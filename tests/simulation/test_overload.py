@@ -238,7 +238,9 @@ def test_a_replica_catches_up_over_a_link_that_the_owner_does_not_fill(link, sou
 
 
 def test_consumers_of_huge_messages_keep_up_in_a_region_that_floods_the_owner():
-    assert DrainWorld(268175).run().violations == []
+    world = DrainWorld(268175)
+    assert world.run().violations == []
+    assert world.figures["goodput"][0] > 0.9
 
 
 @pytest.mark.parametrize(("regions", "size"), [("b", 250_000), pytest.param("bc", 1_000_000, marks=pytest.mark.slow)])
