@@ -52,7 +52,7 @@ class TenantsWorld(LoadedWorld):
         self.run_until(END_S)
         loud = [call for calls in floods for call in calls]
         statuses = Counter(call.status for call in (*calm, *quiet, *loud))
-        self.shares = shares = [
+        shares = [
             goodput(calls, WARM_S, PEAK_S) * one.size_bytes / self.rate
             for one, calls in zip(others, floods, strict=True)
         ]
@@ -65,5 +65,4 @@ class TenantsWorld(LoadedWorld):
             "refused but stored": (self.stored() - statuses["ok"], 0, 0),
             "takeovers": (sum(record.epoch for record in self.records().values()) - epochs, 0, 0),
         }
-        self.quiet = quiet
         return self.judged(self.figures, statuses, self.resource, self.tenants)
