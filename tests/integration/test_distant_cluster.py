@@ -34,8 +34,9 @@ def test_a_region_goes_dark_with_the_leader_of_etcd(tmp_path: Path) -> None:
         wait_for(lambda: all((one.ms or 0) >= 19 for one in round_trips(cluster.admin, "abc")), 60)
         cluster.set_dark("a", True)
         wait_for(lambda: (found := etcd()).get("a") == (False, False) and (True, True) in found.values(), 60)
-        report = status.collect(cluster)
-        assert (report["source"], report["etcd"]["state"]) == ("manager-b", "up")
+        # another manager is asked until manager-b has found the new leader
+        report = wait_for(lambda: (seen := status.collect(cluster))["source"] == "manager-b" and seen, 60)
+        assert report["etcd"]["state"] == "up"
         assert status.missing(report) == "not up: manager-a, node-a, etcd-a"
         assert all(cluster.pids.values())
     assert not cluster.dark
