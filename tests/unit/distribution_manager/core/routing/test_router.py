@@ -72,6 +72,19 @@ def test_requests_reach_an_unlinked_owner_through_another_manager() -> None:
     assert world.ask(SEND, within_ms=1_000) == DONE
 
 
+def test_a_former_owner_names_the_new_one_instead_of_passing_a_large_send_on() -> None:
+    world = World(managers=3)
+    world.ask(SEND)
+    world.run(1_000)
+    world.delays["watch", "m3"] = 60_000
+    assert world.managers["m1"].promote(SHARD, "b", "by hand") == ""
+    world.run(500)
+    world.sent.clear()
+    assert world.ask(Send([Content("x" * MIB)]), manager="m3") == DONE
+    ways = [(source, target) for source, target, message in world.sent if isinstance(message, Forward)]
+    assert ways == [("m3", "m1"), ("m3", "m2")]
+
+
 def test_a_request_waits_until_its_shard_has_an_owner() -> None:
     world = World()
     world.run(50)

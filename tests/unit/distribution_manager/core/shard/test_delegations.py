@@ -11,6 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from distribution_manager.core.cluster.manager_messages import Reply, Verdict
+from distribution_manager.core.routing.nearby_replica import DELIVERY_MS_MAX
 from shadowq.protocol.commands import (
     ChangeVisibility,
     Configure,
@@ -21,7 +22,7 @@ from shadowq.protocol.commands import (
     Settings,
     decode_entry,
 )
-from shadowq.protocol.limits import OPERATION_HOLD_MS
+from shadowq.protocol.limits import MIB, OPERATION_HOLD_MS
 from shadowq.protocol.node_messages import Append, Appended, Completed, Delegate, Pong, Token
 from shadowq.protocol.versions import DELEGATED_COMMITS
 from tests.cluster.cluster import SHARD
@@ -100,6 +101,22 @@ def test_without_the_nearby_answer_the_owner_delivers_the_same_message(lost):
     assert world.ask(SEND, manager="m2", within_ms=TRIP_MS + ONE_TRIP_MS)[0] is Verdict.DONE
     (message,) = world.ask(Receive(1), manager="m2")[1].messages
     assert (message.content.body, message.delivery) == ("body", 1)
+
+
+@pytest.mark.parametrize("is_heard", [True, False])
+def test_a_huge_result_waits_longer_for_a_nearby_replica_that_is_heard(is_heard):
+    world = distant()
+    for _ in range(4):
+        world.ask(Send([Content("x" * MIB)]))
+    world.run(1_000)
+    world.loses = lambda source, target, message: (
+        isinstance(message, Completed) or (not is_heard and (source, target) == ("b", "m2"))
+    )
+    answers = world.submit(Receive(4), manager="m2")
+    world.run(DELIVERY_MS_MAX + 6 * TRIP_MS)
+    assert len(answers) == (not is_heard)
+    world.run(DELIVERY_MS_MAX)
+    assert len(bodies(answers[0])) == 4
 
 
 @pytest.mark.parametrize("slow", ["a", "b"])
