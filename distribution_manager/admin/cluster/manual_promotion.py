@@ -109,5 +109,5 @@ class PromotionApi(Handlers):
         except TimeoutError:
             return (
                 f"{node} did not become primary in time: it lags, the replica set is changing, or etcd does not "
-                "answer; the queue is served as before"
+                "answer; the queue is served as before. If it cannot catch up, reduce the load and try again"
             )
