@@ -266,7 +266,6 @@ class AdminApi(Handlers):
         epoch, owner = self._core.directory.epoch_and_owner(shard)
         seen = replicas.get(shard, {})
         here = sum(item.node in self._core.env.links.nodes for item in record.replicas)
-        newest = max((item.committed_seq for item in seen.values() if item is not None), default=0)
         return {
             "shard": shard,
             "verdict": shown_verdict(judge.shard(shard)),
@@ -278,7 +277,7 @@ class AdminApi(Handlers):
             "learner": record.learner,
             "outside": list(record.outside),
             "missing": max(0, count - here) if record.replicas else 0,
-            "replicas": [_replica(item.node, seen, newest) for item in record.replicas],
+            "replicas": [_replica(item.node, seen) for item in record.replicas],
             "without_vote": [
                 item.node
                 for item in record.replicas
@@ -301,7 +300,7 @@ def _trouble(queue: QueueStatus) -> frozenset[str]:
             if replica["applied_seq"] is None:
                 if replica["state"] == "unreachable" or any(other["applied_seq"] for other in replicas):
                     found.append(f"{replica['node']} silent")
-            elif replica["state"] != "up" or (replica["lag"] or 0) >= LAG_MAX:
+            elif replica["state"] != "up" or replica["behind"]:
                 found.append(f"{replica['node']} behind and {replica['state']}")
             if replica.get("deliveries", 0) >= DELIVERIES_MAX:
                 found.append("poison")
@@ -311,16 +310,20 @@ def _trouble(queue: QueueStatus) -> frozenset[str]:
     return frozenset(found)
 
 
-def _replica(node: str, seen: dict[str, Inspection | None], newest: int) -> ReplicaStatus:
+def _replica(node: str, seen: dict[str, Inspection | None]) -> ReplicaStatus:
+    """Due entries need only be in its log: a shard without an owner tells nobody of its last commit."""
     if (item := seen.get(node)) is None:
         state = "empty" if node in seen else "unreachable"
         return {"node": node, "state": state, "applied_seq": None, "commit_seq": None, "lag": None}
+    replicas = list(filter(None, seen.values()))
+    lag = max(other.committed_seq for other in replicas) - item.applied_seq
     row: ReplicaStatus = {
         "node": node,
         "state": "quarantined" if item.quarantined else "up",
         "applied_seq": item.applied_seq,
         "commit_seq": item.committed_seq,
-        "lag": newest - item.applied_seq,
+        "lag": lag,
+        "behind": lag >= LAG_MAX or any(item.last.seq < other.due_seq for other in replicas if not other.quarantined),
         "messages": item.messages,
         "epoch": item.promised.epoch,
     }

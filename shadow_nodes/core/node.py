@@ -448,8 +448,7 @@ class NodeCore:
         wanted = list(self.replicas) if message.shards is None else message.shards
         rest = [] if message.shards_max is None else wanted[message.shards_max :]
         found = [self.replicas[shard] for shard in wanted[: message.shards_max] if shard in self.replicas]
-        consumption_at = now if message.consumption else None
-        shards = [replica.inspect(message.digest, message.queue, consumption_at) for replica in found]
+        shards = [replica.inspect(message.digest, message.queue, now, message.consumption) for replica in found]
         self._pending.sends.append((link, Inspected(message.request, self._aging.incarnation, shards, rest)))
 
     def _list_shards(self, link: LinkId, message: ListShards, now: Now) -> None:

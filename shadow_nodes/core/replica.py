@@ -53,6 +53,7 @@ from shadowq.protocol.limits import (
     CLOCK_SKEW_MAX_MS,
     CONTENT_BYTES_MAX,
     KIB,
+    LAG_MS_MAX,
     RESULTS_BYTES_MAX,
 )
 from shadowq.protocol.log_pages import EntryOutcomes, LogPage
@@ -154,10 +155,10 @@ class Replica:
     __slots__ = (  # without them, CPython is slow to read more than 30 attributes
         "__dict__", "__weakref__", "_checkpoint_share", "_clock", "_expired_seq", "_install_last", "_log_bytes",
         "_log_retained_bytes", "_log_segments", "_losses", "_may_be_relearning", "_outcomes", "_retired", "_store",
-        "_to_load", "_unapplied", "_write", "_writing_from", "checkpoint", "checkpoint_waits", "committed",
-        "contents_bytes_max", "dead_letter_seqs", "delegated_seq", "diverged", "holder", "install_number",
-        "install_position", "installing", "log", "log_needed_after", "machine", "matched", "promised", "quarantined",
-        "shard", "skips_damage", "suspended",
+        "_timed_due_ms", "_timed_seq", "_to_load", "_unapplied", "_was_due_seq", "_write", "_writing_from",
+        "checkpoint", "checkpoint_waits", "committed", "contents_bytes_max", "dead_letter_seqs", "delegated_seq",
+        "diverged", "holder", "install_number", "install_position", "installing", "log", "log_needed_after", "machine",
+        "matched", "promised", "quarantined", "shard", "skips_damage", "suspended",
     )  # fmt: skip
 
     def __init__(self, record: ReplicaRecord, store: Store, log_retained_bytes: int, losses: Losses) -> None:
@@ -220,6 +221,8 @@ class Replica:
         """(checkpoint, bytes of the log since the one before), for each checkpoint whose log is kept."""
         self._log_bytes = 0
         self._outcomes = Outcomes()
+        self._was_due_seq = self._timed_seq = self._timed_due_ms = 0
+        """See ``_due_seq``."""
         self.committed = record.checkpoint
         self.matched = 0
         self.quarantined, self.suspended, self._to_load = "", False, None
@@ -492,6 +495,9 @@ class Replica:
             return
         for number in range(self.committed.seq + 1, seq + 1):
             unapplied = self._unapplied.pop(number)
+            if (entry_ms := unapplied.entry.now_ms) >= self._timed_due_ms:
+                self._was_due_seq = self._due_seq(entry_ms)
+                self._timed_seq, self._timed_due_ms = number, entry_ms + LAG_MS_MAX
             try:
                 outcomes = self.machine.apply(unapplied.entry, wants_results=results is not None)
             except DamagedError as error:
@@ -510,6 +516,12 @@ class Replica:
             self._outcomes.add(unapplied.entry, outcomes, self.machine.extra_outcomes)
             if results is not None:
                 results.add(unapplied.entry, outcomes, self.machine)
+
+    def _due_seq(self, shard_ms: int) -> int:
+        """See Inspection. One entry is timed at a time, so those in between become due a few seconds late."""
+        if shard_ms >= self.machine.now_ms + LAG_MS_MAX:
+            return self.machine.applied.seq
+        return self._timed_seq if shard_ms >= self._timed_due_ms else self._was_due_seq
 
     def apply_tail(self) -> None:
         """Only in a store that is given up (salvage.py). Nobody will ever say whether these entries were committed."""
@@ -902,8 +914,12 @@ class Replica:
         except DamagedError:
             return ""
 
-    def inspect(self, digest: bool, queue: bool = False, consumption_at: Now | None = None) -> Inspection:
+    def inspect(
+        self, digest: bool, queue: bool = False, now: Now | None = None, consumption: bool = False
+    ) -> Inspection:
+        """Without ``now``, ages are those at the last applied entry."""
         machine = self.machine
+        shard_ms = machine.now_ms if now is None else self.shard_ms(now)
         logged = end = None
         if queue:
             newest_ms = machine.now_ms + machine.unix_offset_ms
@@ -922,8 +938,9 @@ class Replica:
             self.quarantined,
             self.machine.version,
             logged,
-            None if consumption_at is None else machine.consumption(self.shard_ms(consumption_at)),
+            machine.consumption(shard_ms) if consumption else None,
             end,
+            self._due_seq(shard_ms),
         )
 
 

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import NotRequired, TypedDict
 
+from shadowq.protocol.limits import LAG_MAX
 from shadowq.protocol.verdicts import State
 
 
@@ -153,6 +154,8 @@ class OutboxStatus(TypedDict):
 class ReplicaStatus(TypedDict):
     """``state``: "up", "empty", "quarantined" or "unreachable". ``lag`` counts log entries.
 
+    ``behind``: it lags by 1,000 entries or several seconds, so no other replica should be stopped.
+
     With ``consumption=1``: ``deliveries`` is the highest receive count in flight, ``waited`` the oldest message's age
     as a fraction of the retention period, and ``limited`` the number of messages that the queue's limits block.
     """
@@ -162,6 +165,7 @@ class ReplicaStatus(TypedDict):
     applied_seq: int | None
     commit_seq: int | None
     lag: int | None
+    behind: NotRequired[bool]
     messages: NotRequired[int]
     epoch: NotRequired[int]
     digest: NotRequired[str]
@@ -170,6 +174,11 @@ class ReplicaStatus(TypedDict):
     late_deletes: NotRequired[bool]
     limited: NotRequired[int]
     outbox: NotRequired[OutboxStatus | None]
+
+
+def is_behind(replica: ReplicaStatus) -> bool:
+    """Managers before release 0.4 report only ``lag``."""
+    return replica.get("behind", (replica["lag"] or 0) >= LAG_MAX)
 
 
 class ReplicaSetStatus(TypedDict):

@@ -122,7 +122,9 @@ SNAPSHOT_CHUNK_BYTES = 256 * KIB
 # --- what is reported as trouble -----------------------------------------------------------------------------------
 
 LAG_MAX = 1_000
-"""What an owner adds to a log in a second, at most. A replica that lags less has what it needs at once."""
+"""What an owner adds to a log in a second, at most. A replica that lags so much is behind."""
+LAG_MS_MAX = 3_000
+"""So is one that lacks a committed entry of this age: a few large entries can take minutes to arrive."""
 DELIVERIES_MAX = 10
 """Consumers seem to fail at a message that was received so often."""
 WAITED_MAX = 0.75

@@ -661,6 +661,8 @@ class Inspection(Value, frozen=True):
     """None if it was not requested, or the node is of an older release."""
     end: LogEnd | None = None
     """It is requested with ``queue``. None from a release before 0.3."""
+    due_seq: int = 0
+    """The entries up to here are committed and at least LAG_MS_MAX old. 0 from a release before 0.4."""
 
 
 class Inspected(Value, frozen=True, tag=52):

@@ -16,8 +16,9 @@ from statistics import median_low
 from typing import Final
 
 from shadowq.admin.checkup import OVERLOADED
+from shadowq.admin.status import is_behind
 from shadowq.now import utc_text
-from shadowq.protocol.limits import DELIVERIES_MAX, LAG_MAX, WAITED_MAX
+from shadowq.protocol.limits import DELIVERIES_MAX, WAITED_MAX
 from shadowq.protocol.link_reports import SILENT, SLOW_DISK, SLOW_LINK
 from shadowq.protocol.saturation import LINK
 from shadowq_tools import verdict_texts
@@ -36,7 +37,10 @@ USED_MAX: Final = 0.8
 """The share of its open files, or of its connections, that a process may use."""
 REFUSALS_MAX: Final = 10
 """With one error code, in a minute."""
-BEHIND_REMEDY: Final = "Wait if it has just started. Otherwise check its disk, its CPU and the network."
+BEHIND_REMEDY: Final = (
+    "Stop no other node until it has caught up. Wait if it has just started. Otherwise reduce the load, or check its "
+    "links, its disk and its CPU."
+)
 THROTTLED: Final = "RequestThrottled"
 REFUSALS: Final = {
     "SignatureDoesNotMatch": "Give these clients the correct secret access key, or synchronize their clocks.",
@@ -362,7 +366,7 @@ def _replicas(look: Look) -> Iterator[Finding]:
                     away.add(replica["node"])
                 elif replica["state"] == "quarantined":
                     aside[replica["node"]].append(queue["name"])
-                elif (replica["lag"] or 0) >= LAG_MAX:
+                elif is_behind(replica):
                     behind[replica["node"]].append(queue["name"])
     if lacking:
         back = f"Bring the unreachable nodes back ({first_names(sorted(away))}), or start one"
@@ -373,7 +377,7 @@ def _replicas(look: Look) -> Iterator[Finding]:
         remedy = "Its log says why. Copy its data directory before you do anything: see docs/troubleshooting.md."
         yield Finding("quarantined", node, f"has quarantined its replica of {_queues(queues)}", remedy)
     for node, queues in behind.items():
-        yield Finding("behind", node, f"is more than {LAG_MAX} entries behind in {_queues(queues)}", BEHIND_REMEDY)
+        yield Finding("behind", node, f"is behind in {_queues(queues)}", BEHIND_REMEDY)
 
 
 def _late_nodes(look: Look) -> Iterator[Finding]:

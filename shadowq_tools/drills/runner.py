@@ -217,7 +217,7 @@ class Drill:
         self._note(f"The cluster reports {names} up.")
 
     def _wait_until_whole(self, etcd_lost: set[str]) -> None:
-        """``missing`` allows a lag that is more than a canary's whole log. So its replicas must reach a mark."""
+        """``missing`` allows a lag of some seconds. So a canary's replicas must reach a mark."""
         returned_s = self._now_s()
         canaries = {canary.name for canary in self._facts.canaries}
         marks: dict[str, int] = {}

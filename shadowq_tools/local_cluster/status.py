@@ -10,8 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, TypedDict, cast
 
-from shadowq.admin.status import EtcdState, ProcessRow, QueueStatus, ReplicaStatus, ShardStatus, Status
-from shadowq.protocol.limits import LAG_MAX
+from shadowq.admin.status import EtcdState, ProcessRow, QueueStatus, ReplicaStatus, ShardStatus, Status, is_behind
 from shadowq.telemetry.logs import printable
 from shadowq_tools import verdict_texts
 from shadowq_tools.local_cluster import ports
@@ -268,7 +267,7 @@ def _is_complete(shard: ShardStatus) -> bool:
         silent = any(replica["state"] == "unreachable" for replica in shard["replicas"])
         if silent or shard["verdict"]["state"] == "unavailable":
             return False
-    return all(replica["state"] != "quarantined" and (replica["lag"] or 0) < LAG_MAX for replica in shard["replicas"])
+    return all(replica["state"] != "quarantined" and not is_behind(replica) for replica in shard["replicas"])
 
 
 def first_names(names: Sequence[str]) -> str:

@@ -81,6 +81,7 @@ function Replicas({ cluster, name, sharded }) {
   const queue = useLive("status", { queue: name }).value?.queues[0];
   const rows = queue?.shards.flatMap((shard, index) => shard.replicas.map((replica) => ({
     ...replica,
+    state: replica.behind && replica.state === "up" ? "behind" : replica.state,
     shard: index,
     owner: shard.owner,
     name: `${shard.shard} ${replica.node}`,

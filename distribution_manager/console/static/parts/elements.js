@@ -7,7 +7,7 @@ const TONES = {
   good: ["up", "passed", "kept", "ok", "available"],
   warn: [
     "degraded", "draining", "without a manager", "inconclusive", "not shown", "silent", "delayed", "blocked", "full",
-    "unknown",
+    "unknown", "behind",
   ],
   bad: ["unreachable", "quarantined", "failed", "broken", "refused", "unavailable"],
   info: ["running", "in-flight"],

@@ -70,8 +70,9 @@ def test_nothing_is_wrong(look: Look) -> None:
     assert found(look) == []
 
 
-def test_a_replica_that_stays_behind(look: Look) -> None:
-    look.status["queues"][0]["shards"][0]["replicas"][1]["lag"] = 5_000
+@pytest.mark.parametrize("report", [{"behind": True}, {"lag": 5_000}], ids=["current", "release 0.3"])
+def test_a_replica_that_stays_behind(look: Look, report: dict[str, int]) -> None:
+    look.status["queues"][0]["shards"][0]["replicas"][1] |= report
     assert found(look) == [("behind", "n-b")]
     assert found(look, healthy()) == found(healthy(), look) == [], "what passes by itself is no finding"
 

@@ -76,6 +76,7 @@ def replica(lag: int | None, state: str = "up") -> dict[str, object]:
         ([replica(None), replica(None), replica(None)], 0, True),  # nothing was ever written
         ([replica(0), replica(0), replica(None)], 0, False),  # this one is new, and has nothing yet
         ([replica(0), replica(0), replica(3000)], 0, False),
+        ([replica(0), replica(0), replica(20) | {"behind": True}], 0, False),
         ([replica(0), replica(0), replica(0, "quarantined")], 0, False),
         ([replica(0), replica(0), replica(None, "unreachable")], 1, False),
     ],
