@@ -259,9 +259,9 @@ def test_a_dead_link_between_two_regions_only(tmp_path: Path, diagnose: Diagnose
 
 @pytest.mark.long
 def test_a_lagging_replica(tmp_path: Path, diagnose: Diagnose) -> None:
-    """The line to region c is too thin for what clients send."""
+    """The line to region c is too thin for what clients send: few entries, but large ones."""
     links = {link_name(one, other): RelayedLink(round_trip_ms=2) for one in REGIONS for other in REGIONS if one < other}
-    thin = {link_name(region, "c"): RelayedLink(round_trip_ms=2, bytes_per_s=25_000) for region in ("a", "b")}
+    thin = {link_name(region, "c"): RelayedLink(round_trip_ms=2, bytes_per_s=2_000_000) for region in ("a", "b")}
     with (
         RelayedCluster(tmp_path, links, regions=REGIONS) as cluster,
         contextlib.closing(make_client(cluster.endpoints["a"])) as client,
@@ -270,8 +270,8 @@ def test_a_lagging_replica(tmp_path: Path, diagnose: Diagnose) -> None:
         url = client.create_queue(QueueName="orders")["QueueUrl"]
         client.send_message(QueueUrl=url, MessageBody="first")
         cluster.set_links(links | thin)
-        for _ in range(400):
-            client.send_message(QueueUrl=url, MessageBody="x" * 4_000)
+        for _ in range(300):
+            client.send_message(QueueUrl=url, MessageBody="x" * 200_000)
         with planted(cluster, diagnose, ("behind", "node-c")):
             cluster.set_links(links)
 
