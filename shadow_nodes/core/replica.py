@@ -49,6 +49,7 @@ from shadowq.protocol.limits import (
     APPEND_BYTES_MAX,
     CHECKPOINT_COPIED_BYTES_MAX,
     CHECKPOINT_LOG_BYTES_MAX,
+    CHECKPOINT_OVERDUE_FACTOR,
     CHECKPOINT_ROWS_MAX,
     CLOCK_SKEW_MAX_MS,
     CONTENT_BYTES_MAX,
@@ -105,7 +106,7 @@ DEAD_LETTER_ENTRIES_MAX = 256
 
 SUSPENDED = "waiting for a repair from other nodes: "
 
-PERIODIC_COPIED_BYTES_MAX = CHECKPOINT_COPIED_BYTES_MAX // 64
+ROUTINE_COPIED_BYTES_MAX = CHECKPOINT_COPIED_BYTES_MAX // 64
 """All shards wait while results are copied. On a slow disk, that leaves more unconfirmed for the next checkpoint."""
 LOG_PER_COPIED_BYTE = 32
 """See ``Replica.waits_for_sessions``."""
@@ -765,26 +766,36 @@ class Replica:
         machine = self.machine
         from_memory, from_rows = machine.unwritten_outbox_bytes()
         backlog_bytes = BACKLOG_CHECKPOINT_BYTES * self._checkpoint_share
-        is_due = (
+        is_urgent = (
             machine.upgraded
             or self._expired_seq > self.checkpoint.seq
-            or self._log_bytes >= CHECKPOINT_LOG_BYTES_MAX
-            or (self._log_bytes >= backlog_bytes and machine.contents_bytes >= CHECKPOINT_LOG_BYTES_MAX)
             or self._outcomes.size_bytes >= OUTCOME_BYTES_MAX
             or from_memory >= CHECKPOINT_COPIED_BYTES_MAX
+            or CHECKPOINT_COPIED_BYTES_MAX <= from_rows < DELIVERED_FIRST_BYTES
         )
-        if not is_due and from_rows < DELIVERED_FIRST_BYTES:
-            many_rows = machine.changed_rows() >= CHECKPOINT_ROWS_MAX * self._checkpoint_share
-            is_due = many_rows or from_rows >= CHECKPOINT_COPIED_BYTES_MAX
-        return is_due and self._may_checkpoint and not self.waits_for_sessions
+        rows_max = CHECKPOINT_ROWS_MAX * self._checkpoint_share
+        is_routine = (
+            self._log_bytes >= CHECKPOINT_LOG_BYTES_MAX
+            or (self._log_bytes >= backlog_bytes and machine.contents_bytes >= CHECKPOINT_LOG_BYTES_MAX)
+            or (from_rows < DELIVERED_FIRST_BYTES and machine.changed_rows() >= rows_max)
+        )
+        if not ((is_urgent or is_routine) and self._may_checkpoint):
+            return False
+        return not (self.waits_for_sessions if is_urgent else self._routine_checkpoint_waits)
 
     @property
     def skips_periodic_checkpoint(self) -> bool:
         """Whether it would copy much that is about to go: an undelivered outbox, or unconfirmed results."""
-        return (
-            self.machine.unwritten_outbox_bytes()[1] >= DELIVERED_FIRST_BYTES
-            or self.machine.kept_results_bytes() > PERIODIC_COPIED_BYTES_MAX + self._log_bytes // LOG_PER_COPIED_BYTE
+        return self.machine.unwritten_outbox_bytes()[1] >= DELIVERED_FIRST_BYTES or self._routine_checkpoint_waits
+
+    @property
+    def _routine_checkpoint_waits(self) -> bool:
+        """One slow operation keeps all later results of its session, but seldom for more than seconds."""
+        is_overdue = (
+            self._log_bytes >= CHECKPOINT_OVERDUE_FACTOR * CHECKPOINT_LOG_BYTES_MAX
+            or self.machine.changed_rows() >= CHECKPOINT_OVERDUE_FACTOR * CHECKPOINT_ROWS_MAX
         )
+        return self.waits_for_sessions if is_overdue else self._copies_more_than(ROUTINE_COPIED_BYTES_MAX)
 
     @property
     def waits_for_sessions(self) -> bool:
@@ -793,7 +804,10 @@ class Replica:
         That ends when the managers confirm those results, or their sessions end. The longer the log gets meanwhile,
         the more is allowed. So consumers cannot keep checkpoints away for ever.
         """
-        return self.machine.kept_results_bytes() > CHECKPOINT_COPIED_BYTES_MAX + self._log_bytes // LOG_PER_COPIED_BYTE
+        return self._copies_more_than(CHECKPOINT_COPIED_BYTES_MAX)
+
+    def _copies_more_than(self, base_bytes: int) -> bool:
+        return self.machine.kept_results_bytes() > base_bytes + self._log_bytes // LOG_PER_COPIED_BYTE
 
     @property
     def has_log_to_trim(self) -> bool:

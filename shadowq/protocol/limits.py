@@ -112,7 +112,9 @@ LOG_RETAINED_BYTES_DEFAULT = 64 * MIB
 CHECKPOINT_ROWS_MAX = 2_000
 """A shard with this many changed rows is checkpointed, which keeps checkpoints small."""
 CHECKPOINT_LOG_BYTES_MAX = 16 * MIB
-"""A shard with this many log bytes since its checkpoint is checkpointed. A restart replays no more than that."""
+"""A shard with this many log bytes since its checkpoint is checkpointed, which keeps a restart's replay short."""
+CHECKPOINT_OVERDUE_FACTOR = 3
+"""Up to so many times those rows or bytes, a checkpoint waits rather than copy much of unconfirmed results."""
 CHECKPOINT_COPIED_BYTES_MAX = 16 * MIB
 """Contents that a checkpoint should copy into the rows of the outbox, or into those of sessions."""
 CONTENT_BYTES_MAX = 256 * MIB

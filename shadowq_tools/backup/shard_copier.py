@@ -45,7 +45,7 @@ ROW_BYTES = 16
 SMALL_PIECE_BYTES = 32 * KIB
 """A smaller last piece is written again with the next entries. Or a quiet queue would get an object per backup."""
 LOG_BYTES_MIN = 2 * CHECKPOINT_LOG_BYTES_MAX
-"""A shorter log is not worth a new snapshot: the node's checkpoint may be half as far behind."""
+"""A shorter log is not worth a new snapshot: the node's checkpoint is usually up to half as far behind."""
 ATTEMPTS_MAX = 3
 BACKOFF = Backoff(2, 4)
 WRITE_POLLS_MAX = 100

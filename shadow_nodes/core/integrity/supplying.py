@@ -14,8 +14,10 @@ from shadow_nodes.core.store_interface import DAMAGED, NOT_INTACT, LogEntry
 from shadowq.protocol.commands import Export, Restore, decode_entry, encode
 from shadowq.protocol.damage import Supplied, Wanted
 from shadowq.protocol.errors import DamagedError
-from shadowq.protocol.limits import CHECKPOINT_LOG_BYTES_MAX, MIB
+from shadowq.protocol.limits import CHECKPOINT_LOG_BYTES_MAX, CHECKPOINT_OVERDUE_FACTOR, MIB
 
+SEARCHED_LOG_BYTES_MAX = (CHECKPOINT_OVERDUE_FACTOR + 1) * CHECKPOINT_LOG_BYTES_MAX
+"""Reaches back to a checkpoint whose successor is overdue."""
 WANTED_MAX = 256
 """Records in one round."""
 SUPPLIED_BYTES_MAX = 2 * MIB
@@ -79,7 +81,7 @@ def keeps_outbox(replica: Replica, checked: CheckedStore, after_seq: int, up_to_
     """Whether the log proves that none of these entries gives the outbox's messages other targets."""
     if after_seq >= up_to_seq:
         return True
-    items = checked.store.read_log(replica.shard, after_seq, up_to_seq, 2 * CHECKPOINT_LOG_BYTES_MAX)
+    items = checked.store.read_log(replica.shard, after_seq, up_to_seq, SEARCHED_LOG_BYTES_MAX)
     if len(items) < up_to_seq - after_seq or any(item.data in NOT_INTACT for item in items):
         return False
     commands = (operation.command for item in items for operation in decode_entry(item.data).operations)

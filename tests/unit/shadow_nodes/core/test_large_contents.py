@@ -44,7 +44,7 @@ from shadowq.protocol.commands import (
     encode,
     shard_key,
 )
-from shadowq.protocol.limits import KIB, LOG_RETAINED_BYTES_DEFAULT, MIB
+from shadowq.protocol.limits import CHECKPOINT_OVERDUE_FACTOR, CHECKPOINT_ROWS_MAX, KIB, LOG_RETAINED_BYTES_DEFAULT, MIB
 from shadowq.protocol.node_messages import (
     LOG_START,
     Answered,
@@ -426,6 +426,33 @@ def test_a_periodic_checkpoint_copies_deleted_messages_only_after_far_more_log(n
     node.core.room.checkpoint_changed(5)
     node.write()
     assert node.is_checkpointed
+
+
+@pytest.mark.parametrize("is_confirmed", [True, False])
+@pytest.mark.parametrize(("count", "body_bytes"), [(1, MIB), (CHECKPOINT_ROWS_MAX // 2, 1)], ids=["log", "rows"])
+def test_a_due_checkpoint_copies_deleted_messages_only_when_it_is_overdue(
+    node: Node, monkeypatch: pytest.MonkeyPatch, count: int, body_bytes: int, is_confirmed: bool
+) -> None:
+    """A message has two rows."""
+    monkeypatch.setattr(replica_module, "CHECKPOINT_LOG_BYTES_MAX", MIB)
+    bodies, enough = [letter * 150 * KIB for letter in "abc"], Send([Content("x" * body_bytes)] * count)
+    node.do(Upgrade(3), Configure(Settings(1)), Send([Content(body) for body in bodies]))
+    receive = node.counter + 1
+    node.do(Receive(10), Delete([(key, 1) for key in KEYS[:3]]))
+    for _ in range(CHECKPOINT_OVERDUE_FACTOR - 1):
+        node.do(enough)
+        assert not node.is_checkpointed
+        node.restart()
+    if is_confirmed:
+        node.confirm()
+    else:
+        node.do(enough)
+    assert node.is_checkpointed
+    node.restart()
+    assert node.replica.machine.digest() == node.twin().digest()
+    if not is_confirmed:
+        ((_, _, _, batch),) = node.ask(range(receive, receive + 1)).answers
+        assert [one.content.body for one in batch.messages] == bodies
 
 
 def test_a_periodic_checkpoint_waits_for_the_delivery_of_a_large_move(node: Node) -> None:
