@@ -55,8 +55,8 @@ class CostlyWorld(World):
         self._owed_us = Counter()
         self._busy_us = Counter()
         self._in_round = set()
-        for process in self.processes.values():
-            process.received = self._charging(process, process.received)
+        for manager in self.manager_list:
+            manager.received = self._charging(manager, manager.received)
         self.loop.later(METER_US, self._meter)
 
     def send(self, sender: Process, messages: list[tuple[Any, Any]]) -> None:
@@ -86,6 +86,7 @@ class CostlyWorld(World):
         if used_us > slice_us + SLICE_US:
             took_us += used_us - now_us
         self._busy_us[node, "disk"] += took_us
+        self._work(node, node.writing_bytes / self.capacities.node_cpu)  # not for those that it holds back
         node.timer(took_us, written)
 
     def _charging(self, process: Process, received: Callable[..., None]) -> Callable[..., None]:
@@ -93,8 +94,6 @@ class CostlyWorld(World):
             for message in messages:
                 if isinstance(message, Forward):
                     self._work(process, (CALL_COST + len(link.encode([message]))) / self.capacities.owner_cpu)
-                elif isinstance(process, NodeProcess):
-                    self._work(process, sum(map(len, getattr(message, "entries", ()))) / self.capacities.node_cpu)
             received(link, messages)
 
         return charged
