@@ -32,6 +32,10 @@ After any other period, this share of it is kept."""
 
 class FragmentWindow:
     def __init__(self) -> None:
+        self.is_probing = False
+        """Whether paths measure their base latency now. It then keeps no queue, which would pass for distance."""
+        self._probed_s, self._full_trip_s = -inf, 0.0
+        """When it last sent in a probe, and the round trip for which it was sized before."""
         self._size: float = SIZE_BYTES_INITIAL
         self._unacknowledged: deque[tuple[float, int]] = deque()
         self._flight_bytes = 0
@@ -54,7 +58,14 @@ class FragmentWindow:
     @property
     def due_s(self) -> float:
         """Of the next fragment. An acknowledgement may make it earlier."""
-        return min(self._paced_s if self._flight_bytes < self._size else inf, self._sent_s + PAUSE_S_MAX)
+        return min(self._paced_s if self._flight_bytes < self._limit_bytes else inf, self._sent_s + PAUSE_S_MAX)
+
+    @property
+    def _limit_bytes(self) -> float:
+        """In a probe, what the same rate needs without a queue on the way there."""
+        if not (self.is_probing and self._full_trip_s):
+            return self._size
+        return self._size * min(1, (self._least_s + min(self._returns_s)) / self._full_trip_s)
 
     @property
     def _delay_s(self) -> float:
@@ -69,6 +80,8 @@ class FragmentWindow:
         self._flight_bytes += size_bytes
         self._unacknowledged.append((now_s, size_bytes))
         self._sent_s = now_s
+        if self.is_probing:
+            self._probed_s = now_s
         if (base_s := self._least_s + self._foreign_s) < inf:
             paced_bytes = self._size * (2 if self._ramps_up else 1)  # as in Linux's slow start
             self._paced_s = max(self._paced_s, now_s - BURST_S) + base_s * size_bytes / paced_bytes
@@ -89,6 +102,10 @@ class FragmentWindow:
         late_s = min(self._trips_s) - min(self._returns_s) - base_s - delay_s
         self._ramps_up = trip_s < self._least_s + delay_s / 4
         gain = RAMP_GAIN if self._ramps_up else GAIN * min(1, -late_s / min(self._trips_s))
+        if sent_s <= self._probed_s:
+            gain = min(0, gain)
+        else:
+            self._full_trip_s = base_s + delay_s + min(self._returns_s)
         least_bytes = max(SIZE_BYTES_MIN, self._bytes_per_s * (base_s + min(self._returns_s) + delay_s / 2))
         most_bytes = min(SIZE_BYTES_MAX, max(self._size, 2 * (self._flight_bytes + size_bytes)))
         self._size = max(least_bytes, min(most_bytes, self._size + gain * size_bytes))

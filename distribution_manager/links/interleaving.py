@@ -18,18 +18,18 @@ from typing import Generic, TypeVar
 
 from distribution_manager.core.cluster.link_credit import LinkEstimate
 from distribution_manager.core.cluster.manager_messages import Forward, ManagerPing, ManagerPulse, WhoOwns, Withdraw
-from distribution_manager.links.fragment_window import FragmentWindow
+from distribution_manager.links.fragment_window import FRAGMENTS_PER_WINDOW, FragmentWindow
 from shadowq.protocol.fragments import LAST, MORE
 from shadowq.protocol.limits import KIB, MIB
-from shadowq.protocol.node_messages import Append, Ask, Confirm, Delegate, Inspect, Ping, Pulse, RememberAges
+from shadowq.protocol.node_messages import Confirm, Inspect, Ping, Pulse, RememberAges, ShardTraffic
 
 M = TypeVar("M")
 Pacing = Callable[[float], LinkEstimate | None]
 """None unless a frame of so many bytes should wait here now."""
 
 PACED_FRAME_BYTES_MIN = 4 * KIB
-OVERTAKING_BYTES_MAX = 32 * KIB
-"""In a row. Each fragment renews as much of this as it carries."""
+OVERTAKING_BYTES, OVERTAKING_SHARE = 32 * KIB, 1 / 4
+"""So much overtakes in a row, or this share of the paced frame and of the window. Each fragment renews its own size."""
 SEARCHED_MAX = 256
 WAITING_BYTES_MAX = 32 * MIB
 """With more, all are handed to the transport, which has its own bounds."""
@@ -41,7 +41,7 @@ class _Order(Enum):
 
 def _stream_of(message: object) -> str | _Order:
     """Pings wait like the work: they measure its delay, and return its credit. A late pulse would mean a fault."""
-    if isinstance(message, Append | Delegate | Ask | Forward | Withdraw):
+    if isinstance(message, ShardTraffic | Forward | Withdraw):
         return message.shard
     if isinstance(message, Pulse | ManagerPulse):
         return _Order.AT_ONCE
@@ -65,7 +65,7 @@ class Interleaver(Generic[M]):
         self._encode, self._write, self._pacing = encode, write, pacing
         self._waiting: deque[_Waiting] = deque()
         self._waiting_bytes = 0
-        self._overtaking_bytes = OVERTAKING_BYTES_MAX
+        self._overtaking_bytes: float = OVERTAKING_BYTES
 
     def takes(self, messages: list[M], frame: bytes) -> bool:
         """If so, call ``advance``. Otherwise, write their ``frame``."""
@@ -85,8 +85,10 @@ class Interleaver(Generic[M]):
 
     def advance(self, now_s: float) -> float:
         """Writes what is due. Returns when to call it again, unless an acknowledgement comes before."""
-        if self._waiting_bytes > WAITING_BYTES_MAX or self._pacing(inf) is None:
+        if self._waiting_bytes > WAITING_BYTES_MAX or (link := self._pacing(inf)) is None:
             self._flush(now_s)
+        else:
+            self.window.is_probing = link.is_probed
         self._overtake()
         while self._waiting and self.window.due_s <= now_s:
             self._send_fragment(self.window.fragment_bytes, now_s)
@@ -110,7 +112,8 @@ class Interleaver(Generic[M]):
         first.sent_bytes += len(part)
         if is_last := first.sent_bytes == len(first.frame):
             self._remove(first)
-        self._overtaking_bytes = min(OVERTAKING_BYTES_MAX, self._overtaking_bytes + len(part))
+        in_a_row = max(OVERTAKING_BYTES, OVERTAKING_SHARE * min(len(first.frame), FRAGMENTS_PER_WINDOW * bytes_max))
+        self._overtaking_bytes = min(in_a_row, self._overtaking_bytes + len(part))
         self.window.sent(len(part), now_s)
         self._write((LAST if is_last else MORE) + part)
 

@@ -1,7 +1,7 @@
 """Keeps a saturated disk just short of stalling, so that quiet shards stay quick: see docs/design/write-shaping.md.
 
 Model: while there is a limit (write_limit.py), entries wait here before the core sees them, as on a slower link. The
-managers' windows then hold the rest back. Far smaller entries of other shards pass.
+managers' windows then hold the rest back. Far smaller entries pass, and those of far less busy shards.
 Invariants: nothing is dropped. On each link, a shard's messages keep their order, and an unlisted message overtakes
 none. No entry waits that is known to be committed. The wait and the memory are bounded.
 """
@@ -17,7 +17,7 @@ from shadow_nodes.core.pending_output import LinkId
 from shadow_nodes.core.write_limit import PIECE_SYNCS, WriteLimit
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, MIB
-from shadowq.protocol.node_messages import Append, Ask, Confirm, Delegate, Inspect, Ping, Pulse, RememberAges, ToNode
+from shadowq.protocol.node_messages import Append, Confirm, Inspect, Ping, Pulse, RememberAges, ShardTraffic, ToNode
 
 HELD_BYTES_MAX, HELD_MESSAGES_MAX, HELD_MS_MAX = 12 * MIB, 2_048, 4_000
 PAUSE_MS_MAX = 1_000
@@ -26,6 +26,10 @@ GATHERED_MS, BURST_MS = 10, 20
 LONG_WRITE_MS = 30
 QUIET_SHARE = 1 / 8
 """Of the busiest shard's bytes, or of the usual size of an Append."""
+OVERTAKING_SHARE = 1 / 4
+"""An entry passes if its shard then has written this share of what the next waiting shard has, or less."""
+KEPT_PER_TICK = 0.6
+"""Of those counts, so that a new flood stands out at once."""
 COUNTED_MS, QUIET_REMEMBERED_MS = 5_000, 60_000
 SMOOTHING = 1 / 4
 
@@ -50,7 +54,7 @@ class WriteShaper:
         self.limit = WriteLimit(lambda: has_resources() and self._has_quiet_shard())
         self.held: OrderedDict[_Held, None] = OrderedDict()
         self.held_bytes = Counter[LinkId]()
-        self.appended_bytes: dict[ShardKey, int] = defaultdict(int)
+        self.appended_bytes: dict[ShardKey, float] = defaultdict(int)
         """Lately. The core counts them."""
         self.busy = 0.0
         """The share of the limit that is used."""
@@ -74,7 +78,7 @@ class WriteShaper:
             return messages
         passing: list[ToNode] = []
         for message in messages:
-            if isinstance(message, Append | Delegate | Ask):
+            if isinstance(message, ShardTraffic):
                 passing += self._admit_to_shard(link, message, now_ms)
             elif isinstance(message, Inspect | RememberAges):
                 self._hold(_Held(link, None, message, 0, now_ms))
@@ -86,15 +90,20 @@ class WriteShaper:
             passing += self.flush(link, now_ms)
         return passing
 
-    def _admit_to_shard(self, link: LinkId, message: Append | Delegate | Ask, now_ms: int) -> list[ToNode]:
+    def _admit_to_shard(self, link: LinkId, message: ShardTraffic, now_ms: int) -> list[ToNode]:
         """If a quorum has gone on without this node, holding entries slows no sender down. It only delays results."""
         size_bytes = sum(map(len, message.entries)) if isinstance(message, Append) else 0
         self._hold(_Held(link, message.shard, message, size_bytes, now_ms))
         weight = size_bytes / max(1, size_bytes, self._usual_bytes)
         self._usual_bytes += SMOOTHING * weight * (size_bytes - self._usual_bytes)
         waiting, small_bytes, passing = self._held_of[link, message.shard], QUIET_SHARE * self._usual_bytes, []
-        while waiting and (waiting[0].size_bytes <= small_bytes or waiting[0].is_committed_by(message)):
-            passing.append(self._let_go(waiting[0], now_ms))
+        lately, next_shard = self.appended_bytes, next(iter(self.held)).shard or message.shard
+        spare_bytes = OVERTAKING_SHARE * lately.get(next_shard, 0) - lately.get(message.shard, 0)
+        while waiting:
+            if (one := waiting[0]).size_bytes > max(small_bytes, spare_bytes) and not one.is_committed_by(message):
+                break
+            spare_bytes -= one.size_bytes
+            passing.append(self._let_go(one, now_ms))
         return passing
 
     def _hold(self, one: _Held) -> None:
@@ -159,6 +168,8 @@ class WriteShaper:
         self.limit.tick(now_ms)
         self._is_reviewed, self._ticked_ms = False, now_ms
         self.busy, self._used_ms = min(1, (self.busy + self._used_ms / HEARTBEAT_INTERVAL_MS) / 2), 0.0
+        for shard in self.appended_bytes:
+            self.appended_bytes[shard] *= KEPT_PER_TICK
         if now_ms - self._counted_from_ms >= COUNTED_MS:
             self._has_quiet_shard()
             self.appended_bytes, self._counted_from_ms = defaultdict(int), now_ms

@@ -339,6 +339,8 @@ ToNode = (
     | Peers
     | Relay
 )
+ShardTraffic = Append | Delegate | Ask | Fetch | Learn | ListSources | Peers
+"""These change no promise, and need to keep their order only within their shard."""
 
 # --- node to manager -----------------------------------------------------------------------------------------------
 

@@ -42,7 +42,7 @@ PLACES: dict[str, list[tuple[Any, str]]] = {
     "admission_wait_ms": [(fair_queue, "ADMISSION_WAIT_MS"), (fair_queue, "SAMPLE_MS")],
     "metered_bytes": [(waiting_receives, "METERED_BACKLOG_BYTES")],
     "append_bytes": [(replica, "APPEND_BYTES_MAX"), (replication_and_commit, "PIECE_BYTES")],
-    "ping_bytes": [(link_credit, "PIECE_BYTES"), (replication_and_commit, "QUIET_BYTES_MAX")],
+    "ping_bytes": [(link_credit, "PIECE_BYTES")],
     "credit_bytes": [(link_credit, f"CREDIT_BYTES_{end}") for end in ("MIN", "FIRST", "MAX")],
     "unwritten_bytes": [(link_credit, "UNWRITTEN_BYTES_MAX")],
     "ahead_ms": [(async_acks, "AHEAD_MS_MAX")],

@@ -22,7 +22,7 @@ def test_overtaking_breaks_no_promise(monkeypatch, seed):
 
     monkeypatch.setattr(interleaving.Interleaver, "_remove", watched)
     monkeypatch.setattr(interleaving, "PACED_FRAME_BYTES_MIN", 200 if seed % 2 else 100)
-    monkeypatch.setattr(interleaving, "OVERTAKING_BYTES_MAX", 250)
+    monkeypatch.setattr(interleaving, "OVERTAKING_BYTES", 250)
     monkeypatch.setattr(FragmentWindow, "fragment_bytes", 150 if seed % 2 else 60)
     monkeypatch.setattr(FragmentWindow, "due_s", property(lambda self: self._sent_s + 0.002))
     monkeypatch.setattr(ManagerCore, "pacing", lambda *_: LinkEstimate(40) if random.random() < 0.9 else None)

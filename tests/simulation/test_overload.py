@@ -301,6 +301,22 @@ def test_floods_of_several_owners_share_a_link(seed):
     assert TenantsWorld(seed).run().violations == []
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("resource", "region", "flood_bytes", "quiet_bytes"),
+    [("link", "a", 1_000_000, 60_000), ("link", "b", 1_000_000, 24_000), ("disk_quota", "a", 250_000, 60_000)],
+)
+def test_a_quiet_queue_need_not_have_tiny_messages(resource, region, flood_bytes, quiet_bytes):
+    world = LoadedWorld(Capacities(**{resource: 12e6}))
+    world.run_until(10)
+    quiet = world.produce(region, [0], quiet_bytes, 400_000 / quiet_bytes, 25)
+    world.run_until(13)
+    sends = world.produce(region, [1], flood_bytes, 24e6 / flood_bytes, 25)
+    world.run_until(26)
+    assert percentile(quiet, 0.99) < 3 * percentile(quiet, 0)
+    assert goodput(sends, 17, 25) * flood_bytes > 0.8 * 12e6
+
+
 def test_a_backlog_drains_from_the_nearby_shadow_faster_than_a_link_could_carry_it():
     world = LoadedWorld(LINK)
     world.produce("a", [1], 10_000, 250, 6)

@@ -19,6 +19,7 @@ from shadowq.protocol.node_messages import Pong
 
 PIECE_BYTES = 128 * KIB
 """Entries in one shard's turn, and at least between two pings. An entry is never split."""
+QUIET_SHARE = 1 / 4
 PINGS_PER_WINDOW_MAX = 16
 """Each costs a frame in both directions."""
 CREDIT_BYTES_MIN = 512 * KIB
@@ -46,10 +47,14 @@ assert 2 * PIECE_BYTES < CREDIT_BYTES_MIN < CREDIT_BYTES_FIRST < CREDIT_BYTES_MA
 
 
 class LinkEstimate(NamedTuple):
-    """Its round trip without queues, and what it has just carried in that time at least."""
+    """Its round trip without queues, and what it has just carried in that time at least.
+
+    ``is_probed``: paths measure their base latency now (overload/congestion_window.py).
+    """
 
     trip_ms: float
     carried_bytes: float = 0
+    is_probed: bool = False
 
 
 class _OpenPing(NamedTuple):
@@ -88,6 +93,11 @@ class LinkCredit:
     def may_be_overdrawn(self) -> bool:
         """Quiet shards share a second window, so that they do not wait for the turns of busy ones."""
         return self.sent_bytes - self._arrived_bytes < 2 * (self._window_bytes + self._piece_bytes)
+
+    @property
+    def quiet_bytes(self) -> float:
+        """A shard with no more outstanding is quiet."""
+        return QUIET_SHARE * max(PIECE_BYTES, self._piece_bytes)
 
     @property
     def ping_is_due(self) -> bool:

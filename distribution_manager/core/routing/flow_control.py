@@ -15,7 +15,12 @@ from itertools import takewhile
 from distribution_manager.core.cluster.manager_messages import Origin, Verdict
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.overload.bottleneck import answer_wait_ms, bottleneck_of
-from distribution_manager.core.overload.congestion_window import BURST_MS, LONG_BURST_MS
+from distribution_manager.core.overload.congestion_window import (
+    BURST_MS,
+    LARGE_BYTES,
+    LONG_BURST_MS,
+    SIZE_BYTES_INITIAL,
+)
 from distribution_manager.core.overload.fair_queue import RECEIVES, SENDS, FairQueue, FlowId, Waiter
 from distribution_manager.core.overload.load_shedding import LoadShedding
 from distribution_manager.core.overload.operation_costs import OPERATION_BYTES, ReceiveSizes, priority_of, result_cost
@@ -26,8 +31,8 @@ from shadowq.protocol.commands import Receive, Refusal, Refused, Send, ShardKey
 from shadowq.protocol.limits import KIB
 from shadowq.protocol.saturation import LINK, Bottleneck
 
-RESERVE_BYTES = 16 * KIB
-"""Beyond a full window, for the flows that have nothing waiting."""
+RESERVE_BYTES, RESERVE_SHARE = 16 * KIB, 1 / 2
+"""Beyond a full window, for the flows that have nothing waiting. Or this share of the waiting calls' mean size."""
 SECOND_QUEUE_MARGIN = 1.4
 """Calls that have waited for the CPU would be refused late. So they may wait longer, and new ones are refused."""
 LARGE_RESULT_BYTES = 2 * KIB
@@ -154,7 +159,7 @@ class FlowControl:
 
     def _enqueue(self, path: Path, request: PacedRequest) -> None:
         flow, now_ms = self._flow_of(request), self._env.now.monotonic_ms
-        if flow not in path.queue.flows and path.reserve_used + request.cost <= RESERVE_BYTES:
+        if flow not in path.queue.flows and path.reserve_used + request.cost <= _reserve_bytes(path):
             path.reserve_used += request.cost
             request.of_reserve, request.sent_ms = request.cost, now_ms
             self._dispatch(request)
@@ -213,14 +218,16 @@ class FlowControl:
             path.queue.remove(request.waiter)
             self._dequeued(request)
             return
-        if acknowledged and request.of_reserve and path.queue.flows and not self._is_flooded(path, request):
+        of_reserve = request.of_reserve
+        if acknowledged and 0 < of_reserve < LARGE_BYTES and path.queue.flows and not self._is_flooded(path, request):
             path.window.quiet_acknowledged(request.sent_ms, self._env.now.monotonic_ms)
         self._uncount(path, request)
         if acknowledged:
             path.used_ms = now_ms = self._env.now.monotonic_ms
             path.passed_ms, path.window.round_ms = request.sent_ms, self._shedding.round_ms
-            if request.cost > RESERVE_BYTES:
+            if request.cost > max(RESERVE_BYTES, of_reserve):
                 path.large_used_ms, path.large_passed_ms = now_ms, request.sent_ms
+            path.window.has_backlog = path.queue.cost > SIZE_BYTES_INITIAL
             harmless_ms = HARMLESS_MS if path.is_own and not self._shedding.isolates() else 0
             if not self._prefers_batches or request.queued_ms > BATCHING_WAIT_MS:
                 harmless_ms -= request.queued_ms
@@ -333,6 +340,10 @@ class FlowControl:
 
     def queues(self) -> list[tuple[Bottleneck, FairQueue[PacedRequest]]]:
         return [(path.bottleneck, path.queue) for path in self._paths.values()]
+
+
+def _reserve_bytes(path: Path) -> float:
+    return max(RESERVE_BYTES, RESERVE_SHARE * path.queue.cost / max(1, path.queue.calls))
 
 
 def _is_refusable(request: Request) -> bool:

@@ -23,7 +23,7 @@ from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import LEARN_RETRY_MS, TAKEOVER_RETRY_MS, WINDOW_BYTES_MAX
 from distribution_manager.core.shard.follower_progress import Follower, FollowerState
 from shadowq.protocol.commands import ShardKey
-from shadowq.protocol.limits import KIB, MIB
+from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Append, Appended, Fence, Fenced, Gap, Learn, Position, Token
 
 AWAY_WINDOW_BYTES_MAX = 2 * MIB
@@ -36,8 +36,7 @@ KEPT_WINDOWS_BYTES_MAX = 192 * MIB
 """The windows of all shards with a follower that lags, for whatever reason. Each takes half of what the others leave,
 at most, so busy shards end with equal shares, and there is room for another."""
 QUIET_ENTRIES_MAX = 32
-QUIET_BYTES_MAX = 32 * KIB
-"""A shard whose follower lacks no more than this may overdraw the link's credit."""
+"""A shard whose follower lacks no more than this, and few bytes, may overdraw the link's credit."""
 
 assert AWAY_WINDOWS_BYTES_MAX + 2 * WINDOW_BYTES_MAX <= KEPT_WINDOWS_BYTES_MAX
 
@@ -397,7 +396,7 @@ class Replication:
         count = self.last.seq - follower.matched
         if count > min(QUIET_ENTRIES_MAX, len(self.window)):
             return False
-        return sum(len(self.window[place].data) for place in range(-count, 0)) <= QUIET_BYTES_MAX
+        return sum(len(self.window[place].data) for place in range(-count, 0)) <= follower.credit.quiet_bytes
 
     def _entries_from(self, seq: int) -> list[bytes]:
         count = self.last.seq - seq + 1

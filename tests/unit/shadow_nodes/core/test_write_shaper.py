@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from shadow_nodes.core import write_limit, write_shaper
-from shadowq.protocol.node_messages import LOG_START, NO_TOKEN, Append, Fence, Ping, Token
+from shadowq.protocol.node_messages import LOG_START, NO_TOKEN, Append, Fence, Learn, Ping, Token
 
 QUOTA = 10_000
 """Bytes per millisecond."""
@@ -115,3 +115,16 @@ def test_what_is_held_has_a_bound(size):
     for number in range(2 * write_shaper.HELD_MESSAGES_MAX):
         shaper.admit(number % 2, [message], 200)
         assert len(shaper.held) <= min(write_shaper.HELD_MESSAGES_MAX, write_shaper.HELD_BYTES_MAX / size)
+
+
+def test_a_far_less_busy_shard_passes_until_it_has_a_quarter_of_the_floods_bytes():
+    shaper, entries = limited(), [append("quiet", 100_000, number) for number in range(3)]
+    shaper.appended_bytes["quiet"] = 200_000
+    assert shaper.admit(1, [append("loud", 100_000), *entries[:2]], 200) == []
+    shaper.appended_bytes["quiet"] = 0
+    assert shaper.admit(1, entries[2:], 200) == entries[:2]
+
+
+def test_the_catch_up_of_another_shard_releases_no_flood():
+    learn = Learn("other", NO_TOKEN, "")
+    assert limited().admit(1, [append("loud", 100_000), learn], 200) == [learn]
