@@ -1,1 +1,1 @@
-"""Goodput and latency when clients offer more than a link, a manager or a disk can take."""
+"""Goodput and latency when clients offer more than a link, a CPU or a disk can take."""

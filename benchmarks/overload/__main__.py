@@ -1,4 +1,4 @@
-"""Goodput and latency when clients offer more than a link, a manager or a disk can take.
+"""Goodput and latency when clients offer more than a link, a CPU or a disk can take.
 
 Needs root on Linux. Prints a Markdown table, and writes its figures and a plot to benchmarks/results/. Each row has a
 new cluster. The exit status is 1 if a row could not be measured. benchmarks/README.md has the method.
@@ -46,6 +46,7 @@ def parse() -> argparse.Namespace:
     add("--loads", nargs="+", type=positive, metavar="TIMES", help="multiples of the capacity (default: the case's)")
     add("--seconds", type=positive, default=15.0, help="of a steady load or a flood (default: 15)")
     add("--clients", choices=REGIONS, help="the clients' region (default: the case's)")
+    add("--quiet-bytes", type=int, default=512, help="the size of the quiet queue's messages (default: 512)")
     add("--quiet-in", choices=REGIONS, help="the region of the quiet queue's client (default: the other clients')")
     add("--queues", type=int, help="how many share the load (default: the case's)")
     add("--consumers", type=int, default=0, help="of ShadowQ's loud queues (default: none)")
@@ -54,7 +55,7 @@ def parse() -> argparse.Namespace:
     add("--link-mbit", type=positive, default=100.0, help="Mbit/s of a scarce link (default: 100)")
     add("--thin-mbit", type=positive, help="the same for the links of region c (default: as the others)")
     add("--disk-mb", type=positive, default=10.0, help="MB/s of a scarce disk (default: 10)")
-    add("--cpu-share", type=positive, default=0.25, help="cores of a scarce manager; 1: no limit (default: 0.25)")
+    add("--cpu-share", type=positive, default=0.25, help="cores of a scarce process; 1: no limit (default: 0.25)")
     add("--batch", type=int, default=10, help="messages per send to a scarce manager (default: 10)")
     add("--signed", action="store_true", help="managers check signatures; not for the case dark")
     add("--keep", type=Path, metavar="DIR", help="keep the logs, the data and every call there")

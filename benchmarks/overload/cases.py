@@ -46,11 +46,14 @@ def link(bed: Testbed, home: str = HOME) -> Load:
     return replace(load, per_s=bytes_per_s / load.body_bytes)
 
 
-def manager(bed: Testbed) -> Load:
+def cpu(process: str, bed: Testbed) -> Load:
     load = replace(bed.start(), batch=bed.settings.batch)
     for region in REGIONS if bed.settings.cpu_share < 1 else ():
-        bed.limits.enter_context(slow_cpu(bed.processes.pid(region, "manager"), bed.settings.cpu_share))
+        bed.limits.enter_context(slow_cpu(bed.processes.pid(region, process), bed.settings.cpu_share))
     return replace(load, per_s=bed.peak_per_s(load, 128, 512))
+
+
+manager, node = partial(cpu, "manager"), partial(cpu, "node")
 
 
 def disk(bed: Testbed) -> Load:
@@ -147,6 +150,7 @@ COMPARED = "link"
 CASES = {
     COMPARED: Case(partial(steady, link), (0.5, 1, 2, 4, 10)),
     "manager": Case(partial(steady, manager), (2,)),
+    "node": Case(partial(steady, node), (2,)),
     "disk": Case(partial(steady, disk), (2,)),
     "burst-link": Case(partial(burst, link)),
     "burst-manager": Case(partial(burst, manager)),

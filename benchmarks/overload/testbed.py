@@ -41,6 +41,7 @@ class Settings:
     disk_mb: float
     cpu_share: float
     clients: str | None
+    quiet_bytes: int
     quiet_in: str | None
     queues: int | None
     body_bytes: int | None
@@ -137,8 +138,8 @@ class Testbed:
         return measured
 
     def _quiet_beside(self, load: Load) -> Load:
-        site = self.settings.quiet_in or load.site
-        return Load(load.client, site, (QUIET_QUEUE,), load.seconds, QUIET_PER_S, signer=load.signer)
+        site, size = self.settings.quiet_in or load.site, self.settings.quiet_bytes
+        return Load(load.client, site, (QUIET_QUEUE,), load.seconds, QUIET_PER_S, body_bytes=size, signer=load.signer)
 
     def _consumers_of(self, load: Load) -> list[Load]:
         count, site = self.settings.consumers, self.settings.consumers_in or load.site
