@@ -311,7 +311,7 @@ def _trouble(queue: QueueStatus) -> frozenset[str]:
 
 
 def _replica(node: str, seen: dict[str, Inspection | None]) -> ReplicaStatus:
-    """Due entries need only be in its log: a shard without an owner tells nobody of its last commit."""
+    """Old entries (``due_seq``) need only be in its log: without an owner, nobody tells it of the last commit."""
     if (item := seen.get(node)) is None:
         state = "empty" if node in seen else "unreachable"
         return {"node": node, "state": state, "applied_seq": None, "commit_seq": None, "lag": None}

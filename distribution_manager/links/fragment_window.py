@@ -33,7 +33,7 @@ After any other period, this share of it is kept."""
 class FragmentWindow:
     def __init__(self) -> None:
         self.is_probing = False
-        """Whether paths measure their base latency now. It then keeps no queue, which would pass for distance."""
+        """Whether paths measure their base latency now. A long queue would pass for distance."""
         self._probed_s, self._full_trip_s = -inf, 0.0
         """When it last sent in a probe, and the round trip for which it was sized before."""
         self._size: float = SIZE_BYTES_INITIAL
@@ -62,10 +62,10 @@ class FragmentWindow:
 
     @property
     def _limit_bytes(self) -> float:
-        """In a probe, what the same rate needs without a queue on the way there."""
+        """In a probe, what the same rate needs with only its own queue. With less, a replica would not catch up."""
         if not (self.is_probing and self._full_trip_s):
             return self._size
-        return self._size * min(1, (self._least_s + min(self._returns_s)) / self._full_trip_s)
+        return self._size * min(1, (self._least_s + DELAY_S + min(self._returns_s)) / self._full_trip_s)
 
     @property
     def _delay_s(self) -> float:

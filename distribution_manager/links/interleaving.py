@@ -88,7 +88,7 @@ class Interleaver(Generic[M]):
         if self._waiting_bytes > WAITING_BYTES_MAX or (link := self._pacing(inf)) is None:
             self._flush(now_s)
         else:
-            self.window.is_probing = link.is_probed
+            self.window.is_probing = link.is_probing
         self._overtake()
         while self._waiting and self.window.due_s <= now_s:
             self._send_fragment(self.window.fragment_bytes, now_s)

@@ -26,7 +26,7 @@ GATHERED_MS, BURST_MS = 10, 20
 LONG_WRITE_MS = 30
 QUIET_SHARE = 1 / 8
 """Of the busiest shard's bytes, or of the usual size of an Append."""
-OVERTAKING_SHARE = 1 / 4
+PASSING_SHARE = 1 / 4
 """An entry passes if its shard then has written this share of what the next waiting shard has, or less."""
 KEPT_PER_TICK = 0.6
 """Of those counts, so that a new flood stands out at once."""
@@ -62,6 +62,8 @@ class WriteShaper:
         """Whether ``appended_bytes`` has been, since the last tick."""
         self._held_of: dict[tuple[LinkId, ShardKey | None], deque[_Held]] = defaultdict(deque)
         self._free_ms = self._released_ms = self._counted_from_ms = self._quiet_until_ms = -inf
+        self._passed_bytes = Counter[ShardKey]()
+        """Of the current frame. The core has not counted them yet."""
         self._ticked_ms = 0
         self._usual_bytes = self._used_ms = 0.0
 
@@ -77,6 +79,7 @@ class WriteShaper:
         if not self.held and self.limit.rate == inf and now_ms >= self.limit.wary_until_ms:
             return messages
         passing: list[ToNode] = []
+        self._passed_bytes.clear()
         for message in messages:
             if isinstance(message, ShardTraffic):
                 passing += self._admit_to_shard(link, message, now_ms)
@@ -98,11 +101,12 @@ class WriteShaper:
         self._usual_bytes += SMOOTHING * weight * (size_bytes - self._usual_bytes)
         waiting, small_bytes, passing = self._held_of[link, message.shard], QUIET_SHARE * self._usual_bytes, []
         lately, next_shard = self.appended_bytes, next(iter(self.held)).shard or message.shard
-        spare_bytes = OVERTAKING_SHARE * lately.get(next_shard, 0) - lately.get(message.shard, 0)
+        spare_bytes = PASSING_SHARE * lately.get(next_shard, 0) - lately.get(message.shard, 0)
         while waiting:
-            if (one := waiting[0]).size_bytes > max(small_bytes, spare_bytes) and not one.is_committed_by(message):
+            one, left_bytes = waiting[0], spare_bytes - self._passed_bytes[message.shard]
+            if one.size_bytes > max(small_bytes, left_bytes) and not one.is_committed_by(message):
                 break
-            spare_bytes -= one.size_bytes
+            self._passed_bytes[message.shard] += one.size_bytes
             passing.append(self._let_go(one, now_ms))
         return passing
 

@@ -317,6 +317,16 @@ def test_a_quiet_queue_need_not_have_tiny_messages(resource, region, flood_bytes
     assert goodput(sends, 17, 25) * flood_bytes > 0.8 * 12e6
 
 
+@pytest.mark.slow
+def test_medium_calls_leave_the_reserve_of_small_ones_alone():
+    world = LoadedWorld(Capacities(link=1e6), queues=12)
+    world.produce("a", [1], 1_000_000, 2, 30)
+    world.produce("a", list(range(2, 12)), 100_000, 10, 30)
+    quiet = world.produce("a", [0], 200, 10, 30)
+    world.run_until(33)
+    assert percentile(quiet, 0.99) < 3 * percentile(quiet, 0)
+
+
 def test_a_backlog_drains_from_the_nearby_shadow_faster_than_a_link_could_carry_it():
     world = LoadedWorld(LINK)
     world.produce("a", [1], 10_000, 250, 6)

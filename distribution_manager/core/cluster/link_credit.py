@@ -19,7 +19,8 @@ from shadowq.protocol.node_messages import Pong
 
 PIECE_BYTES = 128 * KIB
 """Entries in one shard's turn, and at least between two pings. An entry is never split."""
-QUIET_SHARE = 1 / 4
+QUIET_PIECE_SHARE = 1 / 4
+"""See ``quiet_bytes``."""
 PINGS_PER_WINDOW_MAX = 16
 """Each costs a frame in both directions."""
 CREDIT_BYTES_MIN = 512 * KIB
@@ -49,12 +50,12 @@ assert 2 * PIECE_BYTES < CREDIT_BYTES_MIN < CREDIT_BYTES_FIRST < CREDIT_BYTES_MA
 class LinkEstimate(NamedTuple):
     """Its round trip without queues, and what it has just carried in that time at least.
 
-    ``is_probed``: paths measure their base latency now (overload/congestion_window.py).
+    ``is_probing``: its queue should be short now, since paths measure their base latency.
     """
 
     trip_ms: float
     carried_bytes: float = 0
-    is_probed: bool = False
+    is_probing: bool = False
 
 
 class _OpenPing(NamedTuple):
@@ -97,7 +98,7 @@ class LinkCredit:
     @property
     def quiet_bytes(self) -> float:
         """A shard with no more outstanding is quiet."""
-        return QUIET_SHARE * max(PIECE_BYTES, self._piece_bytes)
+        return QUIET_PIECE_SHARE * max(PIECE_BYTES, self._piece_bytes)
 
     @property
     def ping_is_due(self) -> bool:

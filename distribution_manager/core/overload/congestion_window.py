@@ -70,6 +70,11 @@ CREDIBLE_RISE = 0.4
 """Of the least latency. A base further above that takes two probes, or a busy node's stalls would ratchet it up."""
 
 
+def is_probe_time(unix_ms: int, trip_ms: float) -> bool:
+    """Whether a probe's operations, or their answers, may be on a link with this round trip."""
+    return unix_ms % PROBE_INTERVAL_MS < PROBE_MS_MIN + 2 * trip_ms
+
+
 class CongestionWindow:
     """More may be sent while ``flight`` is below ``limit``. The caller counts the flight."""
 
@@ -93,7 +98,7 @@ class CongestionWindow:
         self.round_ms = 0.0
         """Of this manager's event loop, if that is saturated. No window can shorten it."""
         self.has_backlog = False
-        """Whether more than an initial window waits."""
+        """Whether more than an initial window waits, or calls take very long."""
         self.lacks_cores = False
         """Whether quiet clients share a manager that waits for a core. Each huge operation makes that worse."""
         self.ramped_ms = -inf
@@ -202,7 +207,7 @@ class CongestionWindow:
     @property
     def _size_min(self) -> float:
         """A light load must not make way for the floods of other paths."""
-        return SIZE_BYTES_MIN if self.has_backlog else SIZE_BYTES_INITIAL
+        return SIZE_BYTES_MIN if self.has_backlog else min(self.size, SIZE_BYTES_INITIAL)
 
     def _size_max(self, now_ms: int) -> float:
         return max(self._held_size, self._least_limit) if now_ms < self._held_until_ms else SIZE_BYTES_MAX

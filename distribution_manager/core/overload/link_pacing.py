@@ -5,7 +5,7 @@ from __future__ import annotations
 from distribution_manager.core.cluster.failure_detector import ManagerLink
 from distribution_manager.core.cluster.link_credit import BUSY_CPU, LinkEstimate
 from distribution_manager.core.environment import Environment
-from distribution_manager.core.overload.congestion_window import LARGE_BYTES, PROBE_INTERVAL_MS, PROBE_MS_MIN
+from distribution_manager.core.overload.congestion_window import LARGE_BYTES, is_probe_time
 from distribution_manager.core.overload.quiet_clients import REMEMBERED_MS, QuietClients
 from shadowq.protocol import versions
 
@@ -22,6 +22,7 @@ def pacing_of(env: Environment, clients: QuietClients, peer: str, frame_bytes: f
     is_large = frame_bytes >= LARGE_BYTES and now_ms - large_ms < REMEMBERED_MS
     is_outrun = credit is not None and now_ms < min(credit.thin_until_ms, credit.behind_until_ms)
     if is_large or is_outrun:
-        is_probed = env.lacks_bandwidth and env.unix_ms() % PROBE_INTERVAL_MS < PROBE_MS_MIN + 2 * trip_ms
-        return LinkEstimate(trip_ms, 0 if credit is None else credit.carried_bytes, is_probed)
+        is_behind = credit is not None and now_ms < credit.behind_until_ms  # so no path's window empties its link
+        is_probing = is_behind and env.lacks_bandwidth and is_probe_time(env.unix_ms(), trip_ms)
+        return LinkEstimate(trip_ms, 0 if credit is None else credit.carried_bytes, is_probing)
     return None

@@ -32,7 +32,8 @@ from shadowq.protocol.limits import KIB
 from shadowq.protocol.saturation import LINK, Bottleneck
 
 RESERVE_BYTES, RESERVE_SHARE = 16 * KIB, 1 / 2
-"""Beyond a full window, for the flows that have nothing waiting. Or this share of the waiting calls' mean size."""
+"""Beyond a full window, for the flows that have nothing waiting. Larger calls have a reserve of their own: this share
+of the waiting calls' mean size."""
 SECOND_QUEUE_MARGIN = 1.4
 """Calls that have waited for the CPU would be refused late. So they may wait longer, and new ones are refused."""
 LARGE_RESULT_BYTES = 2 * KIB
@@ -159,8 +160,8 @@ class FlowControl:
 
     def _enqueue(self, path: Path, request: PacedRequest) -> None:
         flow, now_ms = self._flow_of(request), self._env.now.monotonic_ms
-        if flow not in path.queue.flows and path.reserve_used + request.cost <= _reserve_bytes(path):
-            path.reserve_used += request.cost
+        if flow not in path.queue.flows and _fits_reserve(path, request.cost):
+            path.reserves_used[request.cost > RESERVE_BYTES] += request.cost
             request.of_reserve, request.sent_ms = request.cost, now_ms
             self._dispatch(request)
             return
@@ -227,7 +228,7 @@ class FlowControl:
             path.passed_ms, path.window.round_ms = request.sent_ms, self._shedding.round_ms
             if request.cost > max(RESERVE_BYTES, of_reserve):
                 path.large_used_ms, path.large_passed_ms = now_ms, request.sent_ms
-            path.window.has_backlog = path.queue.cost > SIZE_BYTES_INITIAL
+            path.window.has_backlog = path.queue.cost > SIZE_BYTES_INITIAL or now_ms - request.arrived_ms >= STUCK_MS
             harmless_ms = HARMLESS_MS if path.is_own and not self._shedding.isolates() else 0
             if not self._prefers_batches or request.queued_ms > BATCHING_WAIT_MS:
                 harmless_ms -= request.queued_ms
@@ -244,7 +245,7 @@ class FlowControl:
 
     def _uncount(self, path: Path, request: PacedRequest) -> None:
         path.window.flight -= request.of_window
-        path.reserve_used -= request.of_reserve
+        path.reserves_used[request.of_reserve > RESERVE_BYTES] -= request.of_reserve
         request.of_window = request.of_reserve = 0
         if path.queue.flows:
             self.opened[path] = None
@@ -342,8 +343,11 @@ class FlowControl:
         return [(path.bottleneck, path.queue) for path in self._paths.values()]
 
 
-def _reserve_bytes(path: Path) -> float:
-    return max(RESERVE_BYTES, RESERVE_SHARE * path.queue.cost / max(1, path.queue.calls))
+def _fits_reserve(path: Path, cost: int) -> bool:
+    small, larger = path.reserves_used
+    if cost <= RESERVE_BYTES:
+        return small + cost <= RESERVE_BYTES
+    return larger + cost <= RESERVE_SHARE * path.queue.cost / max(1, path.queue.calls)
 
 
 def _is_refusable(request: Request) -> bool:

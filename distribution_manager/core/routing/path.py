@@ -33,7 +33,8 @@ class Path:
         self.owner, self.nodes = owner, nodes
         self.window = CongestionWindow(env.unix_ms, size)
         self.queue = FairQueue[PacedRequest](shedding.waiting_calls)
-        self.reserve_used = 0
+        self.reserves_used = [0, 0]
+        """By small calls, and by larger ones."""
         self.used_ms = self.passed_ms = env.now.monotonic_ms
         """When the last acknowledgement came, and when its operation was sent."""
         self.large_used_ms = self.large_passed_ms = self.used_ms

@@ -122,7 +122,7 @@ def test_a_far_less_busy_shard_passes_until_it_has_a_quarter_of_the_floods_bytes
     shaper.appended_bytes["quiet"] = 200_000
     assert shaper.admit(1, [append("loud", 100_000), *entries[:2]], 200) == []
     shaper.appended_bytes["quiet"] = 0
-    assert shaper.admit(1, entries[2:], 200) == entries[:2]
+    assert shaper.admit(1, entries[2:] * 2, 200) == entries[:2]
 
 
 def test_the_catch_up_of_another_shard_releases_no_flood():
