@@ -16,6 +16,7 @@ from typing import Any, Final, cast
 
 from shadowq.admin import routes
 from shadowq.client.admin import AdminClient, ClusterError
+from shadowq.protocol.limits import LAG_MS_MAX
 from shadowq.telemetry.telemetry_settings import TelemetrySettings
 from shadowq.text.terminal import fail, notify, say
 from shadowq_tools.cli.arguments import add_local_command, port_number, positive_number, print_result
@@ -35,6 +36,8 @@ from shadowq_tools.local_cluster.processes import ProcessState
 
 WATCH_INTERVAL_S: Final = 0.1
 STATUS_POLL_S: Final = 0.5
+KEPT_UP_S: Final = 3 * LAG_MS_MAX / 1000
+"""A replica that has just copied a snapshot is not behind, even if it cannot keep up."""
 REPEATED_SIGNAL_S: Final = 0.5
 """A signal so soon after another is the same one again. ``make`` and ``timeout`` forward their signals to processes
 that have already got them from the terminal. Only a later signal interrupts the stopping of a cluster."""
@@ -209,13 +212,17 @@ def _remote_status(admin: AdminClient) -> status.Report:
 
 def _wait_until_complete(look: Callable[[], status.Report], seconds: float) -> status.Report:
     """The first report in which nothing is missing. Raises ClusterError after ``seconds``."""
-    end_s = time.monotonic() + seconds
+    end_s, steady_s = time.monotonic() + seconds, 0.0
     while True:
         try:
             report = look()
-            problem = status.missing(report)
+            problem, replicas = status.missing(report), status.replicas_of(report)
         except ClusterError as error:
-            problem = str(error)
+            problem, replicas = str(error), []
+        if any(replica.get("behind") for replica in replicas):
+            steady_s = time.monotonic() + KEPT_UP_S
+        if not problem and time.monotonic() < steady_s and any(replica["lag"] for replica in replicas):
+            problem = "a replica has just been behind, and may not keep up"
         if not problem:
             return report
         if time.monotonic() >= end_s:

@@ -151,7 +151,8 @@ def explain(
         region, round_trip_ms = (link["peer_region"], link.get("round_trip_ms", 0.0)) if link else ("?", 0.0)
         state = states[node] if link or states[node] != "up" else "unmeasured"
         replicas.append(ReplicaTime(node, region, state, round_trip_ms, writes.get(node)))
-    replicas.sort(key=lambda replica: (replica.state != "up", replica.stored_ms))
+    behind = {replica["node"] for replica in queue["replicas"] if replica.get("behind")}
+    replicas.sort(key=lambda replica: (replica.state != "up", replica.node in behind, replica.stored_ms))
     home = next((way["region"] for way in ways if way["manager"] == owner), "")
     to_owner = {home: 0.0} if home else {}
     for way in ways:

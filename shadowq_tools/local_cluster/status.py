@@ -242,6 +242,10 @@ def missing(status: Status) -> str:
     return f"not up to date: {first_names(waiting)}" if waiting else ""
 
 
+def replicas_of(report: Status) -> list[ReplicaStatus]:
+    return [replica for queue in report["queues"] for shard in queue["shards"] for replica in shard["replicas"]]
+
+
 def _waiting(report: Status) -> list[str]:
     """The queues that wait for an operator's decision, or have a replica that is not up to date."""
     behind = [queue["name"] for queue in report["queues"] if not all(map(_is_complete, queue["shards"]))]
@@ -278,7 +282,9 @@ def first_names(names: Sequence[str]) -> str:
 
 def _position(replica: ReplicaStatus) -> str:
     """``-``: its node is unreachable, or nothing was ever written to the queue."""
-    return "-" if replica["applied_seq"] is None else f"{replica['applied_seq']}({replica['lag']})"
+    if replica["applied_seq"] is None:
+        return "-"
+    return f"{replica['applied_seq']}({replica['lag']}{',behind' if replica.get('behind') else ''})"
 
 
 def _shadows(shard: ShardStatus) -> str:

@@ -80,3 +80,12 @@ def test_every_manager_that_was_named_has_to_answer(
     monkeypatch.setattr(AdminClient, "silent", lambda _: ["manager-2:9424"])
     assert main(COMMAND) == 1
     assert "the cluster is not healthy: no manager answers at manager-2:9424" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("lag", "wait_s", "code"), [(0, 1, 0), (3, 5, 1), (3, 20, 0)])
+def test_a_replica_that_was_behind_has_to_catch_up_or_keep_up(answers, lag, wait_s, code):
+    before, after = report(), report()
+    before["queues"][0]["shards"][0]["replicas"][1] |= {"lag": 5, "behind": True}
+    after["queues"][0]["shards"][0]["replicas"][1] |= {"lag": lag, "behind": False}
+    answers(before, after)
+    assert main([*COMMAND[:-1], str(wait_s)]) == code

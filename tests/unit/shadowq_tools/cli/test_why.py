@@ -16,6 +16,7 @@ def look(
     *,
     away: str = "",
     new: str = "",
+    behind: str = "",
     owner: str | None = "m-a",
     clients: str = "a",
     writes: dict[str, float] | None = None,
@@ -29,6 +30,8 @@ def look(
         "asynchronous": asynchronous,
         "replicas": [{"node": f"n-{name}", "state": "unreachable" if name in away else "up"} for name in REGIONS],
     }
+    for name, replica in zip(REGIONS, queue["replicas"], strict=True):
+        replica["behind"] = name in behind
     if len(away + new) > 1:
         queue["verdict"] = {"state": "unavailable", "reason": "no quorum", "advice": "Bring them back."}
     ways: list[dict[str, Any]] = []
@@ -79,6 +82,10 @@ def test_a_healthy_shadow_saves_its_region_the_way_to_the_quorum() -> None:
     assert look(away="c").send_ms("c") == 130.0
     assert look(away="a").send_ms("b") == 130.0
     assert "promote" not in look(clients="b").advice
+
+
+def test_a_replica_that_is_behind_does_not_complete_the_quorum() -> None:
+    assert look(behind="b").decides.node == "n-c"
 
 
 def test_disks_are_judged_by_what_they_do_now() -> None:
