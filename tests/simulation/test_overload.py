@@ -327,6 +327,17 @@ def test_medium_calls_leave_the_reserve_of_small_ones_alone():
     assert percentile(quiet, 0.99) < 3 * percentile(quiet, 0)
 
 
+def test_a_medium_call_does_not_wait_for_the_first_huge_one():
+    world = LoadedWorld(LINK)
+    world.produce("a", [0], 100, 5, 12)  # without a quiet client, frames are sent whole
+    world.run_until(12)
+    huge = world.call("a", "", 1, Send([Content("x" * 1_000_000)]))
+    world.run_until(12.01)
+    medium = world.call("a", "", 0, Send([Content("x" * 24_000)]))
+    world.run_until(13)
+    assert medium.took_s < huge.took_s / 2 < 1
+
+
 def test_a_backlog_drains_from_the_nearby_shadow_faster_than_a_link_could_carry_it():
     world = LoadedWorld(LINK)
     world.produce("a", [1], 10_000, 250, 6)

@@ -108,7 +108,7 @@ class FlowControl:
         request.cost, window = cost, path.window
         limit = window.limit if request.arrived.monotonic_ms >= path.stuck_ms else 1
         if window.flight < limit and not path.queue.flows:
-            window.flight += cost
+            window.flight, path.last_cost = window.flight + cost, cost
             request.of_window, request.sent_ms = cost, self._env.now.monotonic_ms
             self._dispatch(request)
         else:
@@ -347,7 +347,7 @@ def _fits_reserve(path: Path, cost: int) -> bool:
     small, larger = path.reserves_used
     if cost <= RESERVE_BYTES:
         return small + cost <= RESERVE_BYTES
-    return larger + cost <= RESERVE_SHARE * path.queue.cost / max(1, path.queue.calls)
+    return larger + cost <= RESERVE_SHARE * (path.queue.cost / path.queue.calls if path.queue.calls else path.last_cost)
 
 
 def _is_refusable(request: Request) -> bool:

@@ -35,6 +35,8 @@ class Path:
         self.queue = FairQueue[PacedRequest](shedding.waiting_calls)
         self.reserves_used = [0, 0]
         """By small calls, and by larger ones."""
+        self.last_cost = 0
+        """Of the last operation that did not have to wait. At the start of a flood, it has filled the window."""
         self.used_ms = self.passed_ms = env.now.monotonic_ms
         """When the last acknowledgement came, and when its operation was sent."""
         self.large_used_ms = self.large_passed_ms = self.used_ms
