@@ -83,8 +83,7 @@ class CongestionWindow:
         "_is_probed", "_last_ms", "_late_since", "_latency_ms", "_least_ms", "_needed_size", "_next_probe_ms",
         "_probe_end_ms", "_probe_limit", "_probe_ms", "_probed", "_quiet_late_ms", "_quiet_ms", "_ramp_gain",
         "_ramps_up", "_refilled_ms", "_size_before", "_unix_ms", "_unprobed_ms", "_usual_cost", "answer_wait_ms",
-        "base_ms", "flight", "has_backlog", "lacks_cores", "limit", "next_send_ms", "ramped_ms", "round_ms", "size",
-        "to_owner_ms",
+        "base_ms", "flight", "lacks_cores", "limit", "next_send_ms", "ramped_ms", "round_ms", "size", "to_owner_ms",
     )  # fmt: skip
 
     def __init__(self, unix_ms: Callable[[], int], size: float = 0) -> None:
@@ -97,8 +96,6 @@ class CongestionWindow:
         """Its operations meet this queue twice. It counts once, or the owner's own clients would crowd them out."""
         self.round_ms = 0.0
         """Of this manager's event loop, if that is saturated. No window can shorten it."""
-        self.has_backlog = False
-        """Whether more than an initial window waits, or calls take very long."""
         self.lacks_cores = False
         """Whether quiet clients share a manager that waits for a core. Each huge operation makes that worse."""
         self.ramped_ms = -inf
@@ -188,10 +185,10 @@ class CongestionWindow:
         elif is_usual and now_ms - latency_ms >= self._late_since[0]:  # only those can tell a queue from a stall
             size, self._late_since = self._late_since[1], None
             if gain <= -FAR_TOO_LARGE:
-                self.size, self._cut_ms = max(self._size_min, min(self.size, (1 + gain) * size)), now_ms
+                self.size, self._cut_ms = max(SIZE_BYTES_MIN, min(self.size, (1 + gain) * size)), now_ms
                 return
         if gain < 0:
-            self.size, self._ramps_up = max(self._size_min, self.size + SHRINK_GAIN * gain * cost), False
+            self.size, self._ramps_up = max(SIZE_BYTES_MIN, self.size + SHRINK_GAIN * gain * cost), False
         elif is_limiting and self.flight + cost >= self.size / 2:
             size_max = self._size_max(now_ms)
             if self._ramps_up and latency_ms < target_ms and self.size < size_max:
@@ -203,11 +200,6 @@ class CongestionWindow:
                 gain *= GROW_GAIN if cost < LARGE_BYTES else SHRINK_GAIN
             used = max(self.size, cost) if cost >= LARGE_BYTES else self.size  # one operation always passes
             self.size = min(size_max, used + gain * cost)
-
-    @property
-    def _size_min(self) -> float:
-        """A light load must not make way for the floods of other paths."""
-        return SIZE_BYTES_MIN if self.has_backlog else min(self.size, SIZE_BYTES_INITIAL)
 
     def _size_max(self, now_ms: int) -> float:
         return max(self._held_size, self._least_limit) if now_ms < self._held_until_ms else SIZE_BYTES_MAX
@@ -254,7 +246,7 @@ class CongestionWindow:
             self._probe_ms, self._probe_end_ms = now_ms, now_ms + max(mean_ms, PROBE_MS_MIN)
             self._refilled_ms = self._probe_end_ms + mean_ms * (1.5 if self._is_probed else 0.5)
             share = min(max(PROBE_MARGIN * least_ms / mean_ms, PROBE_SHARE_MIN), PROBE_SHARE_MAX)
-            self._probe_limit = max(self._size_min, min(self.flight + cost, self.size) * share)
+            self._probe_limit = max(SIZE_BYTES_MIN, min(self.flight + cost, self.size) * share)
 
     def _learn_base(self) -> None:
         """A probe that has shortened a queue may not have emptied it. So it cannot show that the base has risen."""

@@ -15,12 +15,7 @@ from itertools import takewhile
 from distribution_manager.core.cluster.manager_messages import Origin, Verdict
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.overload.bottleneck import answer_wait_ms, bottleneck_of
-from distribution_manager.core.overload.congestion_window import (
-    BURST_MS,
-    LARGE_BYTES,
-    LONG_BURST_MS,
-    SIZE_BYTES_INITIAL,
-)
+from distribution_manager.core.overload.congestion_window import BURST_MS, LARGE_BYTES, LONG_BURST_MS
 from distribution_manager.core.overload.fair_queue import RECEIVES, SENDS, FairQueue, FlowId, Waiter
 from distribution_manager.core.overload.load_shedding import LoadShedding
 from distribution_manager.core.overload.operation_costs import OPERATION_BYTES, ReceiveSizes, priority_of, result_cost
@@ -228,7 +223,6 @@ class FlowControl:
             path.passed_ms, path.window.round_ms = request.sent_ms, self._shedding.round_ms
             if request.cost > max(RESERVE_BYTES, of_reserve):
                 path.large_used_ms, path.large_passed_ms = now_ms, request.sent_ms
-            path.window.has_backlog = path.queue.cost > SIZE_BYTES_INITIAL or now_ms - request.arrived_ms >= STUCK_MS
             harmless_ms = HARMLESS_MS if path.is_own and not self._shedding.isolates() else 0
             if not self._prefers_batches or request.queued_ms > BATCHING_WAIT_MS:
                 harmless_ms -= request.queued_ms

@@ -60,12 +60,3 @@ def test_huge_operations_that_take_seconds_get_no_more_than_one_place_on_each_ho
         window.flight = int(window.size)
         window.acknowledged(1_000_000, now_ms - 3_000, now_ms, True)
         assert window.size <= 3_000_000
-
-
-@pytest.mark.parametrize(("has_backlog", "size"), [(True, 16 * KIB), (False, 64 * KIB)])
-def test_a_light_load_keeps_its_initial_window_in_the_queue_of_others(has_backlog, size):
-    window = full_window(4 * KIB)
-    window.size, window.has_backlog = 64 * KIB, has_backlog
-    for sent_ms in range(100, 1_500, 10):
-        window.acknowledged(4 * KIB, sent_ms, sent_ms + 200, is_limiting=has_backlog)
-    assert window.limit == size
