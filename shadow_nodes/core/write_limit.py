@@ -35,6 +35,8 @@ KEPT_HOLDS = 10
 """A probe rises only while the limit is used. It ends after so many times the length of its hold."""
 STRIKES_MAX, STRIKE_MS = 3, 30
 """So many stalls of this length may happen in a hold."""
+OVERDRAWN_MS_MAX = 200
+"""How far writes may be ahead of a quota."""
 REST_MS_STEP, REST_MS_MAX = 4_000, 120_000
 """After each needless limit, the next one is tried later: this disk is uneven, whatever its load."""
 MEAN_MS = 1_000
@@ -57,6 +59,8 @@ class WriteLimit:
         self._ceiling = self._mean_rate = self._stalled_rate = 0.0
         self._best_rate = 1.0
         self._hold_ms = self._began_ms = self._strikes = self._rest_ms = self._bytes_since_stall = 0
+        self._paid_ms = -inf
+        """When the writes so far would have ended at the ceiling."""
         self._explained_ms = 0
         """When a stall last began an onset, or met a confirmed limit."""
         self._stalled_ms = self._written_ms = self._rests_until_ms = self._onset_until_ms = self._uneven_until_ms = -inf
@@ -91,6 +95,7 @@ class WriteLimit:
         self._bytes_since_stall += size_bytes
         self._best_rate = max(self._best_rate, size_bytes / max(1, took_ms))
         self.still_writing(took_ms, now_ms)
+        lags = self.rate < inf and self._lags(size_bytes, took_ms, now_ms)
         if (stall_ms := took_ms - STALL_SYNCS * self.sync_ms - size_bytes / self._best_rate) < STALL_MS:
             return
         steady_rate = self._steady_rate(took_ms, now_ms)
@@ -100,13 +105,18 @@ class WriteLimit:
             if steady_rate >= max(CEILING_MIN, STEADY_SHARE * mean_rate):
                 self._hold(max(steady_rate, mean_rate), HOLD_MS_FIRST, now_ms)
         elif self.rate < self._ceiling:
-            lags = took_ms > size_bytes / self.rate
             self._strikes += lags and stall_ms >= STRIKE_MS
             if self._strikes > STRIKES_MAX or (lags and steady_rate):
                 self._end_as_needless(now_ms)
         elif _are_alike(steady_rate, self._ceiling) and steady_rate < HOLD_SHARE * self.rate:
             self._rest_ms = 0 if self._hold_ms == HOLD_MS else self._rest_ms
             self._hold(max(self._ceiling, mean_rate), HOLD_MS, now_ms)
+
+    def _lags(self, size_bytes: int, took_ms: float, now_ms: int) -> bool:
+        """Notes a write. Whether it took longer than the ceiling explains: those before it may have been a burst."""
+        begins_ms = max(now_ms - took_ms, self._paid_ms)
+        self._paid_ms = min(begins_ms + size_bytes / self._ceiling, now_ms + OVERDRAWN_MS_MAX)
+        return now_ms > begins_ms + size_bytes / self.rate
 
     def _steady_rate(self, took_ms: float, now_ms: int) -> float:
         """Notes a stall. Returns 0 unless they are steady."""

@@ -4,6 +4,7 @@ import pytest
 
 from shadow_nodes.core import write_shaper
 from tests.cluster.loop import MS
+from tests.simulation.overload import tenants
 from tests.simulation.overload.costs import Capacities
 from tests.simulation.overload.drain import DrainWorld
 from tests.simulation.overload.peak import PeakWorld
@@ -102,3 +103,10 @@ def test_holding_entries_breaks_no_promise_under_faults(monkeypatch, seed):
     report = World(make_plan(seed)).run()
     assert (report.verdict, report.violations) == ("valid", [])
     assert len(released) > 50
+
+
+@pytest.mark.slow
+def test_bursts_of_several_owners_do_not_end_the_limit_in_a_long_flood(monkeypatch):
+    monkeypatch.setattr(tenants, "PEAK_S", 50)
+    monkeypatch.setattr(tenants, "END_S", 61)
+    assert tenants.TenantsWorld(9).run().violations == []
