@@ -275,6 +275,13 @@ def test_a_shadow_behind_a_thinner_link_does_not_delay_the_clients_of_its_region
     assert goodput(sends, 4, 12) > 0.9 * min(load, 1) * 150
 
 
+@pytest.mark.slow
+def test_pacing_does_not_go_on_and_off_at_a_link_that_is_just_thin():
+    world = DrainWorld(13)
+    world.run()
+    assert world.figures["goodput"][0] > 0.9
+
+
 def test_calls_that_have_waited_for_the_cpu_are_not_refused_for_the_link_afterwards():
     world = LoadedWorld(Capacities(link=2e6, manager_cpu=290 * (10_000 + CALL_COST)))
     world.produce("a", [0], 100, 20, 14)
