@@ -4,7 +4,7 @@ import pytest
 
 from shadowq.protocol.node_messages import Fetch
 from tests.simulation.overload.costs import Capacities
-from tests.simulation.overload.world import Call, LoadedWorld
+from tests.simulation.overload.world import Call, LoadedWorld, goodput
 
 
 def flood(world: LoadedWorld, region: str, size_bytes: int, until_s: int) -> list[Call]:
@@ -60,3 +60,12 @@ def test_no_huge_send_fails_in_a_move(region, seed):
     promote(world, 10)
     world.run_until(31)
     assert_moved_without_failure(world, sends)
+
+
+@pytest.mark.slow
+def test_queues_that_fill_a_link_each_do_not_move_to_where_they_would_share_one():
+    world = LoadedWorld(Capacities(link=3e6), owners="ab")
+    floods = [world.produce("c", [queue], 30_000, 150, 45) for queue in (0, 1)]
+    world.run_until(45)
+    assert not set(world.shards) & world.managers["mc"].owners.keys()
+    assert all(goodput(sends, 38, 45) > 80 for sends in floods)

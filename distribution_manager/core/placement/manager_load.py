@@ -28,7 +28,8 @@ class _Sample(NamedTuple):
     cpu: float
     cpu_saturated: bool
     replication_saturated: bool
-    """A link from the manager to a node."""
+    """A link from the manager to a node, or its links to several owners. If it owned their queues, each link would
+    have to carry them all."""
     regions_behind_links: frozenset[str]
     """Those at the far end of the manager's saturated links, or whose clients wait for one."""
 
@@ -101,6 +102,8 @@ class ManagerLoads:
             if bottleneck.resource == LINK and manager in {source, target}:
                 replication |= source == manager and target not in directory.managers
                 peers |= {reporter, source, target} - {manager}
+        ends = (one.where.split(" to ") for reporter, one in reports if reporter == manager and one.resource == LINK)
+        replication |= len({end for both in ends for end in both if end in directory.managers} - {manager}) > 1
         records = (directory.managers.get(peer) or directory.nodes.get(peer) for peer in peers)
         regions = frozenset(record.region for record in records if record is not None)
         saturated = any(bottleneck == Bottleneck(MANAGER_CPU, manager) for _, bottleneck in reports)
