@@ -176,6 +176,11 @@ class Environment:
         self.links.credits[node].pinged(self.now.monotonic_ms, is_heartbeat=is_heartbeat)
         self.send(node, Ping(self.now.monotonic_ms, self.etcd_report, congested))
 
+    def trails(self, node: str) -> bool:
+        """Whether it needs room to catch up with one of our shards."""
+        credit = self.links.credits.get(node)
+        return credit is not None and self.now.monotonic_ms < credit.trails_until_ms
+
     def linked(self, node: str) -> bool:
         return node in self.links.nodes
 

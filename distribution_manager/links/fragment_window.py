@@ -11,6 +11,8 @@ from __future__ import annotations
 from collections import deque
 from math import inf
 
+from distribution_manager.core.cluster.link_credit import LinkEstimate
+from distribution_manager.core.cluster.return_wait import ReturnWait
 from shadowq.protocol.limits import KIB, MIB, PULSE_INTERVAL_MS
 
 SIZE_BYTES_MIN, SIZE_BYTES_INITIAL, SIZE_BYTES_MAX = 32 * KIB, 128 * KIB, 32 * MIB
@@ -21,7 +23,8 @@ DELAY_S, DELAY_SHARE = 0.015, 0.25
 """The target: so much more than the base round trip, or this share of it."""
 GAIN, RAMP_GAIN = 0.5, 1.0
 """Per round trip: of the error, and of the size while there is hardly any delay."""
-RETURN_WAIT_S_MAX = 0.05
+RETURN_WAIT_S_MAX, YIELDING_RETURN_WAIT_S_MAX = 0.05, 0.03
+"""Any more counts as the link's own delay. Quiet calls wait on both ways."""
 BURST_S = 0.003
 PAUSE_S_MAX = PULSE_INTERVAL_MS / 1000
 PERIOD_S = 2.0
@@ -32,8 +35,8 @@ After any other period, this share of it is kept."""
 
 class FragmentWindow:
     def __init__(self) -> None:
-        self.is_probing = False
-        """Whether paths measure their base latency now. A long queue would pass for distance."""
+        self.link = LinkEstimate(inf)
+        """The caller keeps it current."""
         self._probed_s, self._full_trip_s = -inf, 0.0
         """When it last sent in a probe, and the round trip for which it was sized before."""
         self._size: float = SIZE_BYTES_INITIAL
@@ -42,13 +45,14 @@ class FragmentWindow:
         self._sent_s = self._paced_s = self._period_ends_s = -inf
         self._least_s, self._foreign_s = inf, 0.0
         """The base round trip is their sum."""
-        self._least_one_way_s = -inf
-        """It includes the offset between the clocks. At first, all of a wait counts as on the way there."""
+        self._return_wait = ReturnWait()
+        """It is not foreign, or links in opposite directions would allow for each other's queues, and keep growing."""
         self._trips_s = deque[float](maxlen=FILTERED_TRIPS)
         self._returns_s = deque[float](maxlen=FILTERED_TRIPS)
         self._ramps_up = True
-        self._bytes_per_s = 0.0
-        """In the last period."""
+        self._bytes_per_s = self._unpaced_bytes_per_s = 0.0
+        """In the last period; and before pacing began, if that was in this one."""
+        self._period_least_s = inf
         self._period_bytes, self._late_byte_s = 0, 0.0
 
     @property
@@ -63,7 +67,7 @@ class FragmentWindow:
     @property
     def _limit_bytes(self) -> float:
         """In a probe, what the same rate needs with only its own queue. With less, a replica would not catch up."""
-        if not (self.is_probing and self._full_trip_s):
+        if not (self.link.is_probing and self._full_trip_s):
             return self._size
         return self._size * min(1, (self._least_s + DELAY_S + min(self._returns_s)) / self._full_trip_s)
 
@@ -71,16 +75,19 @@ class FragmentWindow:
     def _delay_s(self) -> float:
         return max(DELAY_S, DELAY_SHARE * (self._least_s + self._foreign_s))
 
-    def start_from(self, trip_s: float, carried_bytes: float) -> None:
+    def start_from(self, link: LinkEstimate) -> None:
         """Pacing may begin on a busy link. Its queue must not pass for distance, nor its throughput dip."""
         if not self._unacknowledged:
-            self._least_s, self._size = min(self._least_s, trip_s + BURST_S), max(self._size, carried_bytes)
+            self._least_s = min(self._least_s, link.trip_ms / 1000 + BURST_S)
+            self._return_wait.last, self._unpaced_bytes_per_s = link.return_wait_ms / 1000, 1000 * link.bytes_per_ms
+            needed_bytes = self._unpaced_bytes_per_s * (self._least_s + self._delay_s)
+            self._size = max(self._size, link.carried_bytes, needed_bytes)
 
     def sent(self, size_bytes: int, now_s: float) -> None:
         self._flight_bytes += size_bytes
         self._unacknowledged.append((now_s, size_bytes))
         self._sent_s = now_s
-        if self.is_probing:
+        if self.link.is_probing:
             self._probed_s = now_s
         if (base_s := self._least_s + self._foreign_s) < inf:
             paced_bytes = self._size * (2 if self._ramps_up else 1)  # as in Linux's slow start
@@ -95,8 +102,9 @@ class FragmentWindow:
         trip_s = max(now_s - sent_s, BURST_S)
         if now_s >= self._period_ends_s:
             self._begin_period(now_s)
-        self._least_s = min(self._least_s, trip_s)
-        self._returns_s.append(self._wait_on_return_s(arrived_s - sent_s, trip_s - self._least_s))
+        self._least_s, self._period_least_s = min(self._least_s, trip_s), min(self._period_least_s, trip_s)
+        return_s = self._return_wait.measure(arrived_s - sent_s, trip_s - self._least_s)
+        self._returns_s.append(min(return_s, YIELDING_RETURN_WAIT_S_MAX if self.link.yields else RETURN_WAIT_S_MAX))
         base_s, delay_s = self._least_s + self._foreign_s, self._delay_s
         self._trips_s.append(trip_s)
         late_s = min(self._trips_s) - min(self._returns_s) - base_s - delay_s
@@ -113,19 +121,14 @@ class FragmentWindow:
         if self._size == least_bytes:
             self._late_byte_s += size_bytes * min(late_s, base_s + delay_s)  # less for a stall
 
-    def _wait_on_return_s(self, one_way_s: float, waited_s: float) -> float:
-        """It is not foreign, or links in opposite directions would allow for each other's queues, and keep growing.
-
-        Neither way has waited for longer than both. That corrects the clocks' drift.
-        """
-        self._least_one_way_s = min(one_way_s, max(self._least_one_way_s, one_way_s - waited_s))
-        return min(waited_s - (one_way_s - self._least_one_way_s), RETURN_WAIT_S_MAX)
-
     def _begin_period(self, now_s: float) -> None:
         late_s = self._late_byte_s / max(1, self._period_bytes)
         if late_s > DELAY_S / 8:
             self._foreign_s += (1 + DELAY_SHARE) * late_s + self._delay_s
         else:
             self._foreign_s *= FOREIGN_KEPT
-        self._bytes_per_s = self._period_bytes / PERIOD_S
+        if now_s - self._probed_s < PERIOD_S:  # a delay that probes remove is our own paths', and grows with ours
+            self._foreign_s = min(self._foreign_s, self._period_least_s - self._least_s)
+        self._bytes_per_s = max(self._period_bytes / PERIOD_S, self._unpaced_bytes_per_s)
+        self._period_least_s, self._unpaced_bytes_per_s = inf, 0.0
         self._period_ends_s, self._period_bytes, self._late_byte_s = now_s + PERIOD_S, 0, 0.0

@@ -72,7 +72,7 @@ class Interleaver(Generic[M]):
         if not self._waiting:
             if len(frame) < PACED_FRAME_BYTES_MIN or (link := self._pacing(len(frame))) is None:
                 return False
-            self.window.start_from(link.trip_ms / 1000, link.carried_bytes)
+            self.window.start_from(link)
         for stream, group in groupby(messages, _stream_of):
             some = list(group)
             encoded = frame if len(some) == len(messages) else self._encode(some)
@@ -88,7 +88,7 @@ class Interleaver(Generic[M]):
         if self._waiting_bytes > WAITING_BYTES_MAX or (link := self._pacing(inf)) is None:
             self._flush(now_s)
         else:
-            self.window.is_probing = link.is_probing
+            self.window.link = link
         self._overtake()
         while self._waiting and self.window.due_s <= now_s:
             self._send_fragment(self.window.fragment_bytes, now_s)

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from math import exp, inf
 from typing import NamedTuple
 
+from distribution_manager.core.cluster.return_wait import ReturnWait
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, KIB, MIB
 from shadowq.protocol.node_messages import Pong
@@ -51,11 +52,15 @@ class LinkEstimate(NamedTuple):
     """Its round trip without queues, and what it has just carried in that time at least.
 
     ``is_probing``: its queue should be short now, since paths measure their base latency.
+    ``yields``: it leads to a replica that cannot catch up anyway, and quiet calls go first.
     """
 
     trip_ms: float
     carried_bytes: float = 0
+    bytes_per_ms: float = 0
+    return_wait_ms: float = 0
     is_probing: bool = False
+    yields: bool = False
 
 
 class _OpenPing(NamedTuple):
@@ -77,11 +82,12 @@ class LinkCredit:
         self.sent_bytes = self._pinged_bytes = self._arrived_bytes = 0
         self.unchecked_bytes = PIECE_BYTES
         self.waiting: OrderedDict[ShardKey, None] = OrderedDict()
-        self.congested_until_ms = self.thin_until_ms = self.behind_until_ms = 0
+        self.congested_until_ms = self.thin_until_ms = self.behind_until_ms = self.trails_until_ms = 0
         self._window_bytes = self._limit_bytes = CREDIT_BYTES_FIRST
         self._piece_bytes = self.carried_bytes = 0
         self._pings: deque[_OpenPing] = deque()
         self._base_ms = inf
+        self.return_wait = ReturnWait()
         self._drained_ms = self._answered_ms = self._written_bytes = 0
         self._lately_written_bytes = 0.0
         self._drain_to_bytes: int | None = None
@@ -99,6 +105,16 @@ class LinkCredit:
     def quiet_bytes(self) -> float:
         """A shard with no more outstanding is quiet."""
         return QUIET_PIECE_SHARE * max(PIECE_BYTES, self._piece_bytes)
+
+    @property
+    def behind_bytes(self) -> float:
+        """See BEHIND_KEPT_MS. Entries whose acknowledgements wait on the way back do not count."""
+        return PIECE_BYTES / 2 + self.return_wait.last * self.bytes_per_ms
+
+    @property
+    def bytes_per_ms(self) -> float:
+        """What the node has lately received and written."""
+        return max(0, self._lately_written_bytes) / WRITTEN_MS
 
     @property
     def ping_is_due(self) -> bool:
@@ -134,6 +150,7 @@ class LinkCredit:
             return True  # it was sent before the link counted as up
         ping = pings.popleft()
         self._measure(ping, now_ms, own_cpu)
+        self.return_wait.measure(pong.clock_ms - ping.sent_ms, max(0, now_ms - ping.sent_ms - self._base_ms))
         self._arrived_bytes = ping.sent_bytes
         is_draining = self._drain_to_bytes is not None and not self._is_drained
         self._count_written(ping.sent_bytes - pong.unwritten_bytes, now_ms)

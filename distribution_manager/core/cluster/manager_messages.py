@@ -60,6 +60,8 @@ class NodeView(Value, frozen=True):
     faults: Faults
     queued_ms: float = 0.0
     """See RoundTrip."""
+    trails: bool = False
+    """See follower_progress.py."""
 
 
 class View(Value, frozen=True):

@@ -54,7 +54,7 @@ class HealthReports:
 
     def own(self) -> View:
         env, has_etcd = self._env, not self._env.directory.age_ms
-        nodes = {node: _node_view(link) for node, link in env.links.nodes.items()}
+        nodes = {node: _node_view(link, env.trails(node)) for node, link in env.links.nodes.items()}
         return View(nodes, has_etcd, tuple(self._stalled), env.cpu, env.saturations, env.directory.shards_revision)
 
     def of_others(self) -> dict[ManagerProcess, View | None]:
@@ -63,5 +63,5 @@ class HealthReports:
         return {link.process: link.view for link in self._env.links.managers.values() if link.heard_ms >= since_ms}
 
 
-def _node_view(link: NodeLink) -> NodeView:
-    return NodeView(link.welcome.incarnation, link.load.has_room, link.faults, link.round_trip.queued_ms)
+def _node_view(link: NodeLink, trails: bool) -> NodeView:
+    return NodeView(link.welcome.incarnation, link.load.has_room, link.faults, link.round_trip.queued_ms, trails)

@@ -64,6 +64,8 @@ PROBE_SHARE_MIN, PROBE_SHARE_MAX, PROBE_MARGIN = 0.35, 0.7, 1.1
 PROBE_NOISE_SHARE = 0.2
 PROBE_MS_MIN = 160
 """Near managers hold back for long enough that distant ones can measure."""
+ROOMY_PROBE_MS = 360
+"""At the least share, such a probe leaves about a tenth of the capacity unused."""
 BASE_RISE_MAX = 1.6
 """By one probe, which may have met a stall."""
 CREDIBLE_RISE = 0.4
@@ -83,7 +85,8 @@ class CongestionWindow:
         "_is_probed", "_last_ms", "_late_since", "_latency_ms", "_least_ms", "_needed_size", "_next_probe_ms",
         "_probe_end_ms", "_probe_limit", "_probe_ms", "_probed", "_quiet_late_ms", "_quiet_ms", "_ramp_gain",
         "_ramps_up", "_refilled_ms", "_size_before", "_unix_ms", "_unprobed_ms", "_usual_cost", "answer_wait_ms",
-        "base_ms", "flight", "lacks_cores", "limit", "next_send_ms", "ramped_ms", "round_ms", "size", "to_owner_ms",
+        "base_ms", "flight", "lacks_cores", "leaves_room", "limit", "next_send_ms", "ramped_ms", "round_ms", "size",
+        "to_owner_ms",
     )  # fmt: skip
 
     def __init__(self, unix_ms: Callable[[], int], size: float = 0) -> None:
@@ -98,6 +101,8 @@ class CongestionWindow:
         """Of this manager's event loop, if that is saturated. No window can shorten it."""
         self.lacks_cores = False
         """Whether quiet clients share a manager that waits for a core. Each huge operation makes that worse."""
+        self.leaves_room = False
+        """For a replica to catch up."""
         self.ramped_ms = -inf
         """When it last grew quickly."""
         self.next_send_ms = 0.0
@@ -242,11 +247,16 @@ class CongestionWindow:
             self._ramp_gain, self._needed_size = RAMP_GAIN_MIN, self.size
         elif (1 + RAMP_GAIN) * self.size < self._needed_size:
             self._ramp_gain = RAMP_GAIN
-        if not self._ramps_up and least_ms > harmless_ms:
-            self._probe_ms, self._probe_end_ms = now_ms, now_ms + max(mean_ms, PROBE_MS_MIN)
-            self._refilled_ms = self._probe_end_ms + mean_ms * (1.5 if self._is_probed else 0.5)
+        if self.leaves_room:
+            lasts_ms, share = ROOMY_PROBE_MS, PROBE_SHARE_MIN
+        elif not self._ramps_up and least_ms > harmless_ms:
+            lasts_ms = PROBE_MS_MIN
             share = min(max(PROBE_MARGIN * least_ms / mean_ms, PROBE_SHARE_MIN), PROBE_SHARE_MAX)
-            self._probe_limit = max(SIZE_BYTES_MIN, min(self.flight + cost, self.size) * share)
+        else:
+            return
+        self._probe_ms, self._probe_end_ms = now_ms, now_ms + max(mean_ms, lasts_ms)
+        self._refilled_ms = self._probe_end_ms + mean_ms * (1.5 if self._is_probed else 0.5)
+        self._probe_limit = max(SIZE_BYTES_MIN, min(self.flight + cost, self.size) * share)
 
     def _learn_base(self) -> None:
         """A probe that has shortened a queue may not have emptied it. So it cannot show that the base has risen."""

@@ -20,9 +20,12 @@ def pacing_of(env: Environment, clients: QuietClients, peer: str, frame_bytes: f
     now_ms, trip_ms, credit = env.now.monotonic_ms, link.round_trip.least_ms, env.links.credits.get(peer)
     large_ms = link.large_ms if isinstance(link, ManagerLink) else clients.large_ms
     is_large = frame_bytes >= LARGE_BYTES and now_ms - large_ms < REMEMBERED_MS
-    is_behind = credit is not None and now_ms < credit.behind_until_ms  # so no path's window empties its link
-    is_thin = credit is not None and now_ms < credit.thin_until_ms
-    if is_large or (is_behind and (is_thin or env.lacks_bandwidth)):
-        is_probing = is_behind and env.lacks_bandwidth and is_probe_time(env.unix_ms(), trip_ms)
-        return LinkEstimate(trip_ms, 0 if credit is None else credit.carried_bytes, is_probing)
-    return None
+    if credit is None:
+        return LinkEstimate(trip_ms) if is_large else None
+    is_behind = now_ms < credit.behind_until_ms  # so no path's window empties its link
+    competes = is_behind and env.lacks_bandwidth
+    if not (is_large or competes or (is_behind and now_ms < credit.thin_until_ms)):
+        return None
+    is_probing = competes and is_probe_time(env.unix_ms(), trip_ms)
+    yields = competes and clients.exist and not env.trails(peer)
+    return LinkEstimate(trip_ms, credit.carried_bytes, credit.bytes_per_ms, credit.return_wait.last, is_probing, yields)

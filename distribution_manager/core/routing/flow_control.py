@@ -295,6 +295,7 @@ class FlowControl:
         self._prefers_batches = is_alone and env.cpu >= BATCHING_CPU
         for key, path in list(self._paths.items()):
             path.window.lacks_cores = lacks_cores
+            path.window.leaves_room = bool(path.queue.flows) and path.has_trailing_node(env)
             path.note_pace(now_ms)
             path.note_silences(env.links.nodes, now_ms)
             if (link := env.links.managers.get(path.owner)) is not None:

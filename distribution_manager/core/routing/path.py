@@ -93,6 +93,13 @@ class Path:
         linked = (links[node] for node in self.nodes if node in links)
         return any(link.region == env.region and link.heard_ms > since_ms for link in linked)
 
+    def has_trailing_node(self, env: Environment) -> bool:
+        if self.is_own:
+            return any(map(env.trails, self.nodes))
+        link = env.links.managers.get(self.owner)
+        views = {} if link is None or link.view is None else link.view.nodes
+        return any(views[node].trails for node in self.nodes if node in views)
+
     def is_congested(self, env: Environment) -> bool:
         """Whether results would wait on a link."""
         links = env.links

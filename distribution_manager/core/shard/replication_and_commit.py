@@ -252,6 +252,7 @@ class Replication:
         last_source, matched_then = follower.source
         useless = last_source if matched_then == follower.matched else ""
         env = self._env
+        follower.note_lag(follower.next_seq - 1, self.commit_seq, env.now.monotonic_ms)
 
         def rank(other: Follower) -> tuple[bool, bool, int, float]:
             link = env.links.nodes.get(other.node)
@@ -378,8 +379,9 @@ class Replication:
             self._copy_from_another(follower)
             self._env.flush_soon(self.shard)  # it sets the alarm at which that is repeated
             return False
-        if 2 * (self.commit_seq - follower.matched) * self.window_bytes >= PIECE_BYTES * len(self.window):
+        if (self.commit_seq - follower.matched) * self.window_bytes >= credit.behind_bytes * len(self.window):
             credit.behind_until_ms = self._env.now.monotonic_ms + BEHIND_KEPT_MS
+            follower.note_lag(follower.matched, self.commit_seq, self._env.now.monotonic_ms)
         if not (credit.is_left or (credit.may_be_overdrawn and self._lacks_little(follower))):
             credit.waiting[self.shard] = None
             return False

@@ -159,5 +159,5 @@ def test_only_a_fast_disk_may_have_much_unwritten(mib_per_s: int, unwritten_mib:
     for now_ms in range(0, 3_000, 10):
         credit.sent_bytes += mib_per_s * MIB // 100
         credit.pinged(now_ms, is_heartbeat=False)
-        credit.answered(Mock(sent_at=now_ms, unwritten_bytes=unwritten_mib * MIB), now_ms + 1, 0)
+        credit.answered(Mock(clock_ms=0, sent_at=now_ms, unwritten_bytes=unwritten_mib * MIB), now_ms + 1, 0)
     assert credit.is_left == has_credit
