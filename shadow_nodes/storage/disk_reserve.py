@@ -13,13 +13,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from shadowq.protocol.limits import KIB, MIB
+from shadowq.protocol.limits import CHECKPOINT_LOG_BYTES_MAX, CHECKPOINT_OVERDUE_FACTOR, KIB
 from shadowq.runtime import disk
 from shadowq.runtime.private_files import FILE_MODE
 
 RESERVE = "reserve"
-RESERVE_BYTES_MAX = 32 * MIB
-"""Room for a shard's checkpoint (CHECKPOINT_LOG_BYTES_MAX) in the write-ahead log and in the database."""
+RESERVE_BYTES_MAX = 2 * CHECKPOINT_OVERDUE_FACTOR * CHECKPOINT_LOG_BYTES_MAX
+"""Room for a shard's overdue checkpoint in the write-ahead log and in the database. Most refer to the contents in the
+log, but that of an encrypted store may copy them all (entry_cipher.py)."""
 RESERVE_FRACTION = 0.2
 """The largest part of a small disk that the reserve may take. With a smaller reserve, a checkpoint may not fit, and
 only people could free space."""

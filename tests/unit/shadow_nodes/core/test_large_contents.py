@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 import tracemalloc
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +18,7 @@ from shadow_nodes.core.machine.backlog import message_table
 from shadow_nodes.core.memory_budget import UNWRITTEN_BYTES_MIN, MemoryBudget, needed_bytes
 from shadow_nodes.core.node import NodeConfig, NodeCore
 from shadow_nodes.storage import chunks, log_store
+from shadow_nodes.storage.encrypted_store import EncryptedStore
 from shadowq.now import Now
 from shadowq.protocol.commands import (
     Act,
@@ -61,6 +62,7 @@ from shadowq.protocol.node_messages import (
 )
 from shadowq.protocol.tasks import Action, Subscriber, TaskOptions, TaskRules
 from shadowq.protocol.versions import NEWEST, OLDEST
+from tests.small_disks import fill, mounted
 
 SHARD, TOKEN, START_MS = shard_key(7, 0), Token(1, 1), 1_700_000_000_000
 COUNT, BODY_BYTES = 200, 32 * KIB
@@ -453,6 +455,32 @@ def test_a_due_checkpoint_copies_deleted_messages_only_when_it_is_overdue(
     if not is_confirmed:
         ((_, _, _, batch),) = node.ask(range(receive, receive + 1)).answers
         assert [one.content.body for one in batch.messages] == bodies
+
+
+def test_a_checkpoint_that_was_put_off_fits_into_the_reserve(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """With the real bounds. An encrypted store copies large bodies that follow small ones in their entry."""
+    monkeypatch.undo()
+    (tmp_path / "key").write_text("ab" * 32)
+    with mounted(tmp_path / "disk", size_bytes=512 * MIB) as disk, closing((node := Node(disk)).store):
+        node.write()
+        node.store = EncryptedStore(node.store)
+        node.store.load_keys(tmp_path / "key")
+        node.store.may_encrypt = True
+        node.store.make_reserve()
+        node.restart()
+        node.do(Upgrade(NEWEST), Configure(Settings(1)), Send([Content("x" * MIB)] * 3))
+        node.do(Receive(10), Delete([(key, 1) for key in KEYS[:3]]))
+        for _ in range(CHECKPOINT_OVERDUE_FACTOR * replica_module.CHECKPOINT_LOG_BYTES_MAX // MIB - 4):
+            node.do(Send([Content("x" * size_bytes) for size_bytes in (KIB, KIB, MIB)]))
+        assert node.replica.checkpoint == LOG_START
+        ballast = fill(disk)
+        node.checkpoint()
+        node.store.reclaim_space()
+        assert node.is_checkpointed
+        node.do(Purge())
+        node.checkpoint()
+        node.store.reclaim_space()
+        ballast.unlink()
 
 
 def test_a_periodic_checkpoint_waits_for_the_delivery_of_a_large_move(node: Node) -> None:
