@@ -211,21 +211,25 @@ def _remote_status(admin: AdminClient) -> status.Report:
 
 
 def _wait_until_complete(look: Callable[[], status.Report], seconds: float) -> status.Report:
-    """The first report in which nothing is missing. Raises ClusterError after ``seconds``."""
-    end_s, steady_s = time.monotonic() + seconds, 0.0
+    """A report in which nothing is missing. Raises ClusterError after ``seconds``.
+
+    While any replica lags, nothing may have been missing for KEPT_UP_S, or throughout a shorter wait.
+    """
+    start_s = time.monotonic()
+    end_s, steady_s = start_s + seconds, start_s + min(seconds, KEPT_UP_S)
     while True:
         try:
             report = look()
-            problem, replicas = status.missing(report), status.replicas_of(report)
+            problem = status.missing(report)
         except ClusterError as error:
-            problem, replicas = str(error), []
-        if any(replica.get("behind") for replica in replicas):
-            steady_s = time.monotonic() + KEPT_UP_S
-        if not problem and time.monotonic() < steady_s and any(replica["lag"] for replica in replicas):
-            problem = "a replica has just been behind, and may not keep up"
-        if not problem:
+            problem = str(error)
+        now_s = time.monotonic()
+        if problem:
+            steady_s, last_problem = now_s + KEPT_UP_S, problem
+        elif now_s >= steady_s or not any(replica["lag"] for replica in status.replicas_of(report)):
             return report
-        if time.monotonic() >= end_s:
+        if now_s >= end_s:
+            problem = problem or f"a replica lags, and may not keep up. Seconds ago: {last_problem}"
             raise ClusterError(f"the cluster is not healthy: {problem}")
         time.sleep(STATUS_POLL_S)
 

@@ -124,7 +124,7 @@ admin() {
 
 can_spare() {
   is_ready etcd $HOSTS && is_ready "$1" $HOSTS || return
-  [ "$1" != node ] || admin status --wait-s 5
+  [ "$1" != node ] || admin status --wait-s 20 # it takes 9 s to see that a busy replica keeps up
 }
 
 # What only a restart applies. Certificates and the cluster secret are reloaded.

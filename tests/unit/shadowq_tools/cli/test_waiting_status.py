@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import re
+import time
 from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 from shadowq.client.admin import AdminClient, ClusterError
+from shadowq.protocol.limits import LAG_MS_MAX
 from shadowq_tools.cli import main
+from shadowq_tools.cli.local_cluster import KEPT_UP_S, STATUS_POLL_S
+from shadowq_tools.production.rendering import TEMPLATES
 
 COMMAND = ["status", "--manager", "manager-1:9424", "--wait-s", "1"]
 
@@ -89,3 +94,25 @@ def test_a_replica_that_was_behind_has_to_catch_up_or_keep_up(answers, lag, wait
     after["queues"][0]["shards"][0]["replicas"][1] |= {"lag": lag, "behind": False}
     answers(before, after)
     assert main([*COMMAND[:-1], str(wait_s)]) == code
+
+
+def lagging(*, behind: bool = False) -> dict[str, Any]:
+    made = report()
+    made["queues"][0]["shards"][0]["replicas"][1] |= {"lag": 3, "behind": behind}
+    return made
+
+
+@pytest.mark.parametrize("trouble", [lagging(behind=True), report(replica=None)], ids=["behind", "late"])
+def test_the_waits_of_a_rolling_restart_do_not_pass_just_after_a_snapshot(answers, trouble):
+    (wait_s,) = re.findall(r"status --wait-s (\d+)", (TEMPLATES / "install.sh").read_text())
+    looks_current = [lagging()] * int(2 * LAG_MS_MAX / 1000 / STATUS_POLL_S)
+    answers(*[*looks_current, trouble] * 100)
+    assert {main([*COMMAND[:-1], wait_s]) for _ in range(15)} == {1}
+
+
+@pytest.mark.parametrize(
+    ("answer", "wait_s", "took_s"), [(report(), 60, 0), (lagging(), 60, KEPT_UP_S), (lagging(), 1, 1)]
+)
+def test_a_healthy_cluster_passes_any_wait(answers, answer, wait_s, took_s):
+    answers(answer)
+    assert (main([*COMMAND[:-1], str(wait_s)]), time.monotonic()) == (0, took_s)
