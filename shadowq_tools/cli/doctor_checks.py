@@ -64,8 +64,8 @@ def diagnose(before: Look, now: Look) -> list[Finding]:
 
 
 def diagnose_outage(look: Look) -> list[Finding]:
-    """All that one look can tell."""
-    return [finding for check in CHECKS for finding in check(look) if finding.kind != "behind"]
+    """All that one look can tell. A node that is late once may just have failed."""
+    return [finding for check in CHECKS if check is not _late_nodes for finding in check(look)]
 
 
 def limits(look: Look) -> list[Finding]:

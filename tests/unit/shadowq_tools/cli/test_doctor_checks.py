@@ -13,7 +13,7 @@ from shadowq.protocol.link_reports import SLOW_LINK
 from shadowq.text.terminal import FAILED
 from shadowq_tools import cli
 from shadowq_tools.cli import doctor
-from shadowq_tools.cli.doctor_checks import diagnose, limits
+from shadowq_tools.cli.doctor_checks import diagnose, diagnose_outage, limits
 from shadowq_tools.cli.findings import Look
 from tests.saturations import BURST, KEY, OVERLOAD, rows
 
@@ -75,6 +75,14 @@ def test_a_replica_that_stays_behind(look: Look, report: dict[str, int]) -> None
     look.status["queues"][0]["shards"][0]["replicas"][1] |= report
     assert found(look) == [("behind", "n-b")]
     assert found(look, healthy()) == found(healthy(), look) == [], "what passes by itself is no finding"
+
+
+def test_one_look_names_the_replica_that_a_quorum_waits_for_but_not_a_late_one(look: Look) -> None:
+    replicas = look.status["queues"][0]["shards"][0]["replicas"]
+    look.status["nodes"][1]["state"] = "up"
+    replicas[1] |= {"state": "unreachable", "lag": None, "applied_seq": None}
+    replicas[2]["behind"] = True
+    assert [(finding.kind, finding.where) for finding in diagnose_outage(look)] == [("behind", "n-c")]
 
 
 def test_a_linked_node_that_reports_no_replica(look: Look) -> None:
