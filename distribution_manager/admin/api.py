@@ -167,19 +167,13 @@ class AdminApi(Handlers):
     async def _queue_rows(
         self, names: list[str], tally: Tally, *, digest: bool, consumption: bool
     ) -> AsyncIterator[QueueStatus]:
-        """All nodes are asked about the same queues at the same time. A node that was late is not asked again."""
         directory, late = self._core.directory, set[str]()
         for start in range(0, len(names), INSPECT_SHARDS_MAX):
             page = names[start : start + INSPECT_SHARDS_MAX]
             ids = (directory.queue_ids.get(name, "") for name in page)
             queues = list(filter(None, map(directory.queues.get, ids)))
             shards = [shard for queue in queues for shard in queue.shard_keys]
-            answers = await self._inspector.inspect(shards, digest=digest, consumption=consumption, without=late)
-            late |= self._core.env.links.nodes.keys() - answers.keys()
-            replicas: Replicas = {shard: dict.fromkeys(answers) for shard in shards}
-            for node, answer in answers.items():
-                for item in answer.shards:
-                    replicas.setdefault(item.shard, {})[node] = item
+            replicas = await self._inspect(shards, late, digest=digest, consumption=consumption)
             judge = self._core.judge()
             for name in page:
                 if (verdict := judge.queue_named(name)) is not None:
@@ -187,6 +181,22 @@ class AdminApi(Handlers):
             for queue in queues:
                 yield self._queue(queue, replicas, judge)
             await asyncio.sleep(0)  # without a node to ask, nothing else has waited
+
+    async def _inspect(self, shards: list[str], late: set[str], *, digest: bool, consumption: bool) -> Replicas:
+        """All nodes get each question at the same time, or the faster ones would look behind.
+
+        A node that does not answer is added to ``late``, and not asked again.
+        """
+        replicas: Replicas = {}
+        for start in range(0, len(shards), INSPECT_SHARDS_MAX):
+            page = shards[start : start + INSPECT_SHARDS_MAX]
+            answers = await self._inspector.inspect(page, digest=digest, consumption=consumption, without=late)
+            late |= self._core.env.links.nodes.keys() - answers.keys()
+            replicas |= {shard: dict.fromkeys(answers) for shard in page}
+            for node, answer in answers.items():
+                for item in answer.shards:
+                    replicas.setdefault(item.shard, {})[node] = item
+        return replicas
 
     def _unreadable(self) -> list[UnreadableKey]:
         """The keys of etcd whose values cannot be read, as etcdctl names them, and the reasons."""

@@ -9,12 +9,15 @@ import msgspec
 
 from distribution_manager.admin.outage_deadlines import HopelessError, unless
 from distribution_manager.driver import ManagerDriver
+from shadowq.protocol.limits import LAG_MS_MAX
 from shadowq.protocol.node_messages import Inspect, Inspected
 
 INSPECT_SECONDS_MAX = 2.0
 """Nodes that have not answered by then are left out."""
 INSPECT_SHARDS_MAX = 200
 """In one answer: a few milliseconds of work for each end."""
+
+assert INSPECT_SECONDS_MAX * 1000 < LAG_MS_MAX, "a late answer must not make an early one look behind"
 
 
 class Inspector:

@@ -13,6 +13,7 @@ from aiohttp.test_utils import TestClient, TestServer
 from distribution_manager.admin.api import AdminApi
 from distribution_manager.admin.monitoring.metrics import Metrics
 from distribution_manager.admin.monitoring.readiness import ManagerHealth
+from distribution_manager.admin.replica_inspector import Inspector
 from distribution_manager.core.cluster.records import encode_record, meta_key
 from distribution_manager.core.cluster.transactions import Put, Transaction
 from shadowq.net.cluster_secret import ClusterSecret
@@ -105,6 +106,20 @@ async def test_a_long_status_leaves_out_only_queues_that_are_like_others(
         body = await response.json()
     assert ([queue["name"] for queue in body["queues"]], body["queues_left_out"]) == (["many", "troubled"], 1)
     assert len((await answer(client, "/admin/status?all=1"))[1]["queues"]) == 3
+
+
+async def test_the_status_lets_no_node_get_pages_ahead_of_another(client: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its older answers would make the faster node look behind."""
+    asked = []
+
+    async def inspect(_: Inspector, shards: list[str], **__: object) -> dict[str, Any]:
+        asked.append(len(shards))
+        return {}
+
+    monkeypatch.setattr("distribution_manager.admin.api.INSPECT_SHARDS_MAX", 2)
+    monkeypatch.setattr(Inspector, "inspect", inspect)
+    await answer(client, "/admin/status")
+    assert asked == [2, 1]
 
 
 @pytest.mark.parametrize("path", ["/admin/status", "/admin/regions"])
