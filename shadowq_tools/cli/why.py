@@ -21,7 +21,7 @@ from distribution_manager.core.cluster.quorum import quorum, shadow_answers
 from shadowq.admin import routes
 from shadowq.admin.checkup import NodeCheckup
 from shadowq.admin.placement import LinkRow
-from shadowq.admin.status import Availability
+from shadowq.admin.status import Availability, is_behind
 from shadowq.client.admin import ClusterError
 from shadowq.text.terminal import FAILED
 from shadowq_tools import verdict_texts
@@ -151,7 +151,7 @@ def explain(
         region, round_trip_ms = (link["peer_region"], link.get("round_trip_ms", 0.0)) if link else ("?", 0.0)
         state = states[node] if link or states[node] != "up" else "unmeasured"
         replicas.append(ReplicaTime(node, region, state, round_trip_ms, writes.get(node)))
-    behind = {replica["node"] for replica in queue["replicas"] if replica.get("behind")}
+    behind = {replica["node"] for replica in queue["replicas"] if is_behind(replica)}
     replicas.sort(key=lambda replica: (replica.state != "up", replica.node in behind, replica.stored_ms))
     home = next((way["region"] for way in ways if way["manager"] == owner), "")
     to_owner = {home: 0.0} if home else {}

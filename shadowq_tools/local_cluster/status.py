@@ -284,7 +284,7 @@ def _position(replica: ReplicaStatus) -> str:
     """``-``: its node is unreachable, or nothing was ever written to the queue."""
     if replica["applied_seq"] is None:
         return "-"
-    return f"{replica['applied_seq']}({replica['lag']}{',behind' if replica.get('behind') else ''})"
+    return f"{replica['applied_seq']}({replica['lag']}{',behind' if is_behind(replica) else ''})"
 
 
 def _shadows(shard: ShardStatus) -> str:

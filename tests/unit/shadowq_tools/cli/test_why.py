@@ -31,7 +31,7 @@ def look(
         "replicas": [{"node": f"n-{name}", "state": "unreachable" if name in away else "up"} for name in REGIONS],
     }
     for name, replica in zip(REGIONS, queue["replicas"], strict=True):
-        replica["behind"] = name in behind
+        replica["lag"] = 5_000 if name in behind else 0
     if len(away + new) > 1:
         queue["verdict"] = {"state": "unavailable", "reason": "no quorum", "advice": "Bring them back."}
     ways: list[dict[str, Any]] = []
@@ -98,5 +98,5 @@ def test_disks_are_judged_by_what_they_do_now() -> None:
 
 
 def test_replicas_that_are_not_measured_yet_are_no_outage() -> None:
-    queue = {"name": "q", "owner": "m-a", "replicas": [{"node": name, "state": "up"} for name in "abc"]}
+    queue = {"name": "q", "owner": "m-a", "replicas": [{"node": name, "state": "up", "lag": 0} for name in "abc"]}
     assert "m-a has not reported its round trips" in explain(queue, [], {}, {}).advice
