@@ -12,12 +12,12 @@ import itertools
 from collections.abc import Generator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from math import inf
+from functools import partial
 
 import msgspec
 from aiohttp import web
 
-from shadow_nodes.capacity.copy_priority import CopyPriority
+from shadow_nodes.capacity.copy_priority import CopyPriority, LogAllowance
 from shadow_nodes.core.machine.checkpoints.rows import rows_version
 from shadow_nodes.core.store_interface import LogEntry, Store
 from shadow_nodes.group_commit_driver import NodeDriver
@@ -81,16 +81,17 @@ class ReplicaRoutes:
     async def _stream_log(
         self, response: web.StreamResponse, shard: ShardKey, entries: list[LogEntry] | None, left_bytes: int
     ) -> None:
-        """A copy yields only with what it gains on the log's end. Otherwise a busy shard would outrun it."""
-        least_lag = inf
+        def committed_seq() -> int:
+            replica = self._driver.core.replicas.get(shard)
+            return 0 if replica is None else replica.committed.seq
+
+        allowance = LogAllowance(committed_seq)
         while entries:
             part = pack_log(entries)
             await _write(response, part)
-            replica = self._driver.core.replicas.get(shard)
-            lag = 0 if replica is None else replica.committed.seq - entries[-1].seq
-            if 0 < lag < least_lag:
-                least_lag = lag
-                await self._priority.give_way(len(part))
+            allowance.use(len(entries), len(part))
+            if entries[-1].seq < committed_seq():
+                await self._priority.give_way(allowance.owed_bytes)
             await asyncio.sleep(0)  # a write to a fast peer never waits
             left_bytes -= len(part)
             entries = self._read(shard, entries[-1].seq) if left_bytes > 0 else None
@@ -158,7 +159,7 @@ class ReplicaRoutes:
             while part is not None:
                 await _write(response, part)
                 if self._driver.now().monotonic_ms < yields_until_ms:
-                    await self._priority.give_way(len(part))
+                    await self._priority.give_way(partial(len, part))
                 part = await self._next_part(thread, reader)
             await response.write_eof()
         return response

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -35,6 +36,22 @@ async def test_a_copy_pauses_for_a_congested_link_and_finishes(start_node, conne
     await to_target.send(Learn(SHARD, TOKEN, f"127.0.0.1:{source.port}"))
     await to_target.take(Appended, lambda answer: answer.seq == 6)
     assert bool(pauses) == congested
+
+
+@pytest.mark.parametrize(("commits_per_s", "least_per_s", "most_per_s"), [(0, 8, 8), (50, 70, 85), (200, 250, 310)])
+async def test_a_yielding_copy_outruns_its_log(monkeypatch, commits_per_s, least_per_s, most_per_s):
+    pauses = []
+
+    async def sleep(seconds):
+        pauses.append(seconds)
+
+    monkeypatch.setattr(copy_priority, "asyncio", SimpleNamespace(sleep=sleep))
+    priority = copy_priority.CopyPriority(Mock(**{"traffic.is_saturated.return_value": True}))
+    allowance = copy_priority.LogAllowance(lambda: int(commits_per_s * sum(pauses)))
+    for _ in range(64):
+        allowance.use(2, MIB // 2)
+        await priority.give_way(allowance.owed_bytes)
+    assert least_per_s <= 128 / sum(pauses) <= most_per_s
 
 
 @pytest.mark.parametrize("load", [Load(cpu=1), Load(disk_busy=1)])
