@@ -486,9 +486,10 @@ def test_an_idle_processor_is_not_blamed_when_all_links_are_thin():
     assert bottleneck_of(env, "ma", env.links.nodes).resource == "link"
 
 
-def test_a_processor_with_headroom_is_not_blamed_because_a_lagging_replicas_link_is_idle():
+@pytest.mark.parametrize("cpu", [0.1, 0.4])
+def test_the_full_link_is_named_although_a_lagging_replicas_link_is_idle(cpu):
     world = LoadedWorld(LINK)
     world.run_until(1)
     env = world.managers["ma"].core.env
-    env.cpu, env.links.nodes["nb"].round_trip = 0.4, SimpleNamespace(queued_ms=15)
+    env.cpu, env.links.nodes["nb"].round_trip = cpu, SimpleNamespace(queued_ms=15)
     assert str(bottleneck_of(env, "ma", env.links.nodes)) == "the link from ma to nb"

@@ -63,10 +63,13 @@ def bottleneck_of(env: Environment, owner: str, nodes: Collection[str]) -> Bottl
         here = [link.round_trip.queued_ms for link in linked.values() if link.region == env.region]
         queued_ms, link_name = to_owner.round_trip.queued_ms - min(here, default=0), f"{me} to {owner}"
     queued_ms -= 2 * min(at_owner, default=0)  # no link explains that one: the owner or its node is slow
-    if queued_ms >= DELAY_MS / 2 or max(cpu, node_cpu, disk_busy) < IDLE_SHARE:
+    if queued_ms >= DELAY_MS / 2:
         return Bottleneck(LINK, link_name)
-    if disk_busy > min(BUSY_DISK_SHARE, max(cpu, node_cpu)):
+    is_idle = max(cpu, node_cpu, disk_busy) < IDLE_SHARE
+    if not is_idle and disk_busy > min(BUSY_DISK_SHARE, max(cpu, node_cpu)):
         return Bottleneck(DISK, disk)
     # a replica that has fallen behind has an idle link, but is in no quorum
     queued_ms, node = max(((ms - min(at_owner, default=0), one) for one, ms in delays.items()), default=(0, ""))
-    return Bottleneck(LINK, f"{owner} to {node}") if queued_ms >= DELAY_MS / 2 else busiest
+    if queued_ms >= DELAY_MS / 2:
+        return Bottleneck(LINK, f"{owner} to {node}")
+    return Bottleneck(LINK, link_name) if is_idle else busiest
