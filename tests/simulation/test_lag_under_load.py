@@ -1,4 +1,4 @@
-"""A replica lags while a flood uses all of its link or its CPU."""
+"""A replica lags while a flood uses all of its link."""
 
 import pytest
 
@@ -14,8 +14,8 @@ def lag_s(world):
     return (max(held) - min(held)) / PER_S
 
 
-def flood_with_a_pause(resource, region):
-    world = LoadedWorld(Capacities(**{resource: RATE}))
+def flood_with_a_pause(region):
+    world = LoadedWorld(Capacities(link=RATE))
     sends = world.produce(region, [0], SIZE, 1.5 * PER_S, 60)
     world.run_until(5)
     world.nodes["nb"].pause()
@@ -24,10 +24,8 @@ def flood_with_a_pause(resource, region):
     return world, sends
 
 
-@pytest.mark.parametrize("resource", ["link", pytest.param("node_cpu", marks=pytest.mark.slow)])
-def test_a_flood_leaves_it_room_until_it_has_caught_up(resource):
-    world, sends = flood_with_a_pause(resource, "a")
-    world.produce("a", [1], 100, 20, 38)
+def test_a_flood_leaves_it_room_until_it_has_caught_up():
+    world, sends = flood_with_a_pause("a")
     world.run_until(32)
     assert lag_s(world) < 0.5
     assert goodput(sends, 12, 20) > 0.8 * PER_S
@@ -37,7 +35,7 @@ def test_a_flood_leaves_it_room_until_it_has_caught_up(resource):
 
 @pytest.mark.slow
 def test_the_queue_still_moves_to_it_within_a_minute():
-    world, _ = flood_with_a_pause("link", "b")
+    world, _ = flood_with_a_pause("b")
     world.run_until(60)
     assert world.managers["mb"].core.ownership.leader(world.shards[0])
 

@@ -3,8 +3,9 @@
 import pytest
 
 from shadowq.protocol.node_messages import Fetch
+from tests.simulation.overload import tenants
 from tests.simulation.overload.costs import Capacities
-from tests.simulation.overload.world import Call, LoadedWorld, goodput
+from tests.simulation.overload.world import Call, LoadedWorld
 
 
 def flood(world: LoadedWorld, region: str, size_bytes: int, until_s: int) -> list[Call]:
@@ -63,9 +64,10 @@ def test_no_huge_send_fails_in_a_move(region, seed):
 
 
 @pytest.mark.slow
-def test_queues_that_fill_a_link_each_do_not_move_to_where_they_would_share_one():
-    world = LoadedWorld(Capacities(link=3e6), owners="ab")
-    floods = [world.produce("c", [queue], 30_000, 150, 45) for queue in (0, 1)]
-    world.run_until(45)
-    assert not set(world.shards) & world.managers["mc"].owners.keys()
-    assert all(goodput(sends, 38, 45) > 80 for sends in floods)
+def test_queues_that_fill_a_link_each_do_not_move_to_where_they_would_share_one(monkeypatch):
+    for name, seconds in ("WARM_S", 55), ("PEAK_S", 62), ("END_S", 73):
+        monkeypatch.setattr(tenants, name, seconds)
+    world = tenants.TenantsWorld(19)
+    assert [(one.region, one.owner) for one in world.tenants[1:]] == [("c", "a"), ("c", "b")]
+    world.run()
+    assert world.figures["goodput"][0] > 1.6
