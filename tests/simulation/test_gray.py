@@ -133,7 +133,7 @@ def test_a_failback_that_has_failed_is_not_repeated(monkeypatch):
     monkeypatch.setattr(f"{GrayWorld.__module__}.MOVES_MAX", 3)
     monkeypatch.setattr(router, "nearby_replica", lambda *_: "")  # so an owner's links carry more than a shadow's
     failback = {"attributes": {"Failback": "true"}, "quick_promotion": True}
-    run = Run(Gray("thin", REGION, amount=110_000), body_bytes=20_000, held_s=55, **failback)
+    run = Run(Gray("thin", REGION, amount=120_000), body_bytes=20_000, held_s=55, **failback)
     assert run.moves == ["mb", "ma", "mb"]
 
 
