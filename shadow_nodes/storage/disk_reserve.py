@@ -36,6 +36,14 @@ class Reserve:
         self.held = self._path.exists() and self._path.stat().st_size >= self.size_bytes
         self._is_spared = False
 
+    @property
+    def missing_bytes(self) -> int:
+        """Releases before 0.4 have left a smaller file."""
+        try:
+            return 0 if self.held else max(0, self.size_bytes - self._path.stat().st_size)
+        except OSError:
+            return self.size_bytes
+
     def give_up(self) -> bool:
         """Frees the space. Returns False if it was given up before, or is spared."""
         if self._is_spared:

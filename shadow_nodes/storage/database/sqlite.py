@@ -680,7 +680,7 @@ class SqliteStore:
         self.check_usable()
         with self.guarding("looking for free pages"):
             pages: int = self._reader.execute("PRAGMA freelist_count").fetchone()[0]
-        return pages * PAGE_BYTES - (0 if self.reserve.held else self.reserve.size_bytes)
+        return pages * PAGE_BYTES - self.reserve.missing_bytes
 
     def make_reserve(self) -> None:
         self.check_usable()
