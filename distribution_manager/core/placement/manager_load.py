@@ -28,8 +28,9 @@ class _Sample(NamedTuple):
     cpu: float
     cpu_saturated: bool
     replication_saturated: bool
-    """A link from the manager to a node, or its links to several owners. If it owned their queues, each link would
-    have to carry them all."""
+    """A link from the manager to a node."""
+    fills_several_links: bool
+    """To owners. If it owned their queues, each link would have to carry them all."""
     regions_behind_links: frozenset[str]
     """Those at the far end of the manager's saturated links, or whose clients wait for one."""
 
@@ -85,6 +86,8 @@ class ManagerLoads:
 
     def load(self, manager: str) -> float:
         """The highest recent CPU use; 1 if it is unknown, or the manager could not replicate more."""
+        if any(sample.fills_several_links for sample in list(self._samples.get(manager, ()))[-RECENT_SAMPLES:]):
+            return 1.0
         return max(self._recent(manager), default=1.0)
 
     def is_saturated(self, manager: str, threshold: float) -> bool:
@@ -96,15 +99,16 @@ class ManagerLoads:
         return [1.0 if sample.replication_saturated else sample.cpu for sample in samples]
 
     def _sample(self, manager: str, cpu: float, reports: list[tuple[str, Bottleneck]]) -> _Sample:
-        directory, replication, peers = self._env.directory, False, set[str]()
+        directory, replication, peers, awaited = self._env.directory, False, set[str](), set[str]()
         for reporter, bottleneck in reports:
             source, _, target = bottleneck.where.partition(" to ")
             if bottleneck.resource == LINK and manager in {source, target}:
                 replication |= source == manager and target not in directory.managers
                 peers |= {reporter, source, target} - {manager}
-        ends = (one.where.split(" to ") for reporter, one in reports if reporter == manager and one.resource == LINK)
-        replication |= len({end for both in ends for end in both if end in directory.managers} - {manager}) > 1
+            if bottleneck.resource == LINK and reporter == manager:
+                awaited |= {source, target} - {manager}
+        owners = awaited & directory.managers.keys()
         records = (directory.managers.get(peer) or directory.nodes.get(peer) for peer in peers)
         regions = frozenset(record.region for record in records if record is not None)
         saturated = any(bottleneck == Bottleneck(MANAGER_CPU, manager) for _, bottleneck in reports)
-        return _Sample(1.0 if saturated else cpu, saturated, replication, regions)
+        return _Sample(1.0 if saturated else cpu, saturated, replication, len(owners) > 1, regions)
