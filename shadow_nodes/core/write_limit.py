@@ -95,7 +95,7 @@ class WriteLimit:
         self._bytes_since_stall += size_bytes
         self._best_rate = max(self._best_rate, size_bytes / max(1, took_ms))
         self.still_writing(took_ms, now_ms)
-        lags = self.rate < inf and self._lags(size_bytes, took_ms, now_ms)
+        lags = self.rate < inf and self._charge(size_bytes, took_ms, now_ms)
         if (stall_ms := took_ms - STALL_SYNCS * self.sync_ms - size_bytes / self._best_rate) < STALL_MS:
             return
         steady_rate = self._steady_rate(took_ms, now_ms)
@@ -112,8 +112,8 @@ class WriteLimit:
             self._rest_ms = 0 if self._hold_ms == HOLD_MS else self._rest_ms
             self._hold(max(self._ceiling, mean_rate), HOLD_MS, now_ms)
 
-    def _lags(self, size_bytes: int, took_ms: float, now_ms: int) -> bool:
-        """Notes a write. Whether it took longer than the ceiling explains: those before it may have been a burst."""
+    def _charge(self, size_bytes: int, took_ms: float, now_ms: int) -> bool:
+        """Returns whether the write took longer than the ceiling explains. Those before it may have been a burst."""
         begins_ms = max(now_ms - took_ms, self._paid_ms)
         self._paid_ms = min(begins_ms + size_bytes / self._ceiling, now_ms + OVERDRAWN_MS_MAX)
         return now_ms > begins_ms + size_bytes / self.rate

@@ -52,7 +52,7 @@ class LinkEstimate(NamedTuple):
     """Its round trip without queues, and what it has just carried in that time at least.
 
     ``is_probing``: its queue should be short now, since paths measure their base latency.
-    ``yields``: it leads to a replica that cannot catch up anyway, and quiet calls go first.
+    ``yields``: it leads to a lagging replica that gets no room (follower_progress.py), and quiet calls go first.
     """
 
     trip_ms: float
