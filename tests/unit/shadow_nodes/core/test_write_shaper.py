@@ -21,8 +21,9 @@ def append(shard, size, number=0, commit_seq=0):
 
 def stall(shaper, *times_ms):
     for now_ms in times_ms:
-        shaper.written(90 * QUOTA, 1, now_ms - 60)
-        shaper.written(10 * QUOTA, 60, now_ms)
+        rate = int(min(QUOTA, shaper.limit.rate))
+        shaper.written(90 * rate, 1, now_ms - 99)
+        shaper.written(10 * rate, 60, now_ms)
 
 
 def stalled(*times_ms, quiet_bytes=100, has_resources=True):
@@ -73,6 +74,14 @@ def test_a_limit_that_does_not_prevent_stalls_is_mostly_off():
         stall(shaper, now_ms)
         rates.append(shaper.limit.rate)
     assert rates.count(inf) > 0.9 * len(rates)
+
+
+def test_stalls_after_bursts_beyond_the_quota_do_not_end_the_limit():
+    shaper = limited()
+    for now_ms in range(300, 1_300, 100):
+        shaper.written(90 * QUOTA, 1, now_ms - 60)
+        shaper.written(10 * QUOTA, 60, now_ms)
+        assert shaper.limit.rate < QUOTA
 
 
 def test_a_limit_ends_if_the_disk_takes_more_or_nobody_uses_it():
