@@ -31,7 +31,7 @@ def look(
         "replicas": [{"node": f"n-{name}", "state": "unreachable" if name in away else "up"} for name in REGIONS],
     }
     for name, replica in zip(REGIONS, queue["replicas"], strict=True):
-        replica["lag"] = 5_000 if name in behind else 0
+        replica.update(lag=3, behind=name in behind)
     if len(away + new) > 1:
         queue["verdict"] = {"state": "unavailable", "reason": "no quorum", "advice": "Bring them back."}
     ways: list[dict[str, Any]] = []
