@@ -176,10 +176,15 @@ class Environment:
         self.links.credits[node].pinged(self.now.monotonic_ms, is_heartbeat=is_heartbeat)
         self.send(node, Ping(self.now.monotonic_ms, self.etcd_report, congested))
 
-    def trails(self, node: str) -> bool:
-        """Whether it needs room to catch up with one of our shards."""
+    def lags(self, node: str) -> bool:
+        """Whether it has been behind our shards for some seconds, at any speed."""
         credit = self.links.credits.get(node)
-        return credit is not None and self.now.monotonic_ms < credit.trails_until_ms
+        return credit is not None and self.now.monotonic_ms < credit.lag.lasts_until_ms
+
+    def trails(self, node: str) -> bool:
+        """Whether it needs room to catch up with our shards."""
+        credit = self.links.credits.get(node)
+        return credit is not None and self.now.monotonic_ms < credit.lag.trails_until_ms
 
     def linked(self, node: str) -> bool:
         return node in self.links.nodes

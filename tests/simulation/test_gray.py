@@ -8,7 +8,7 @@ import pytest
 
 from distribution_manager.admin.monitoring.impairment_report import impairment_rows
 from distribution_manager.core.failover import detours
-from distribution_manager.core.routing import router
+from distribution_manager.core.routing.nearby_replica import NearbyReplicas
 from tests.cluster.loop import SECOND
 from tests.simulation.gray.matrix import Gray, between, places
 from tests.simulation.gray.world import ASYNCHRONOUS, GrayWorld
@@ -131,7 +131,7 @@ def test_a_queue_leaves_a_region_whose_links_are_too_thin_for_it(bytes_per_s):
 def test_a_failback_that_has_failed_is_not_repeated(monkeypatch):
     """The links look well as soon as the queue has left. Only a return can show otherwise, which makes three moves."""
     monkeypatch.setattr(f"{GrayWorld.__module__}.MOVES_MAX", 3)
-    monkeypatch.setattr(router, "nearby_replica", lambda *_: "")  # so an owner's links carry more than a shadow's
+    monkeypatch.setattr(NearbyReplicas, "choose", lambda *_: "")  # so an owner's links carry more than a shadow's
     failback = {"attributes": {"Failback": "true"}, "quick_promotion": True}
     run = Run(Gray("thin", REGION, amount=120_000), body_bytes=20_000, held_s=55, **failback)
     assert run.moves == ["mb", "ma", "mb"]

@@ -14,13 +14,17 @@ def lag_s(world):
     return (max(held) - min(held)) / PER_S
 
 
-def flood_with_a_pause(region):
-    world = LoadedWorld(Capacities(link=RATE))
-    sends = world.produce(region, [0], SIZE, 1.5 * PER_S, 60)
+def pause(world):
     world.run_until(5)
     world.nodes["nb"].pause()
     world.run_until(7)
     world.nodes["nb"].resume()
+
+
+def flood_with_a_pause(region):
+    world = LoadedWorld(Capacities(link=RATE))
+    sends = world.produce(region, [0], SIZE, 1.5 * PER_S, 60)
+    pause(world)
     return world, sends
 
 
@@ -46,3 +50,35 @@ def test_acknowledgements_that_wait_behind_a_flood_cause_no_lag():
     for second in range(2, 10):
         world.run_until(second)
         assert lag_s(world) < 0.2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("queues", "size", "producers", "consumers"),
+    [(1, 30_000, "a", "b"), (8, 30_000, "a", "b"), (30, 100_000, "ab", "ab")],
+)
+def test_it_catches_up_while_its_region_consumes(queues, size, producers, consumers):
+    world, per_s = LoadedWorld(Capacities(link=RATE), queues, seed=2), RATE / size
+    sends = [world.produce(region, list(range(queues)), size, 2 * per_s / len(producers), 60) for region in producers]
+    receives = [world.consume(region, one, max(1, 8 // queues), 60)[0] for region in consumers for one in range(queues)]
+    pause(world)
+    world.run_until(44)
+    before = sum(world.nodes["na"].core.replicas[shard].committed.seq for shard in world.shards)
+    world.run_until(45)
+    assert sum(world.nodes["nb"].core.replicas[shard].committed.seq for shard in world.shards) >= before
+    for kind in sends, receives:
+        assert sum(goodput(calls, 10, 45) for calls in kind) > 0.8 * per_s
+        assert not [call for calls in kind for call in calls if call.status == "failed" and call.began_s < 35]
+
+
+def test_consumers_do_without_a_substitute_that_their_manager_cannot_hear():
+    world = LoadedWorld(Capacities(link=RATE), seed=2)
+    world.produce("a", [0], SIZE, 1.5 * PER_S, 30)
+    receives, _ = world.consume("b", 0, 8, 30)
+    pause(world)
+    world.run_until(15)
+    assert world.managers["mb"].core.router._nearby.substitute(world.shards[0]) == "nc"
+    world.network.cut = lambda one, other: {one.name, other.name} == {"mb", "nc"}
+    world.run_until(24)
+    assert all(call.status == "ok" and call.took_s < 3 for call in receives if 14 < call.began_s < 21)
+    assert goodput(receives, 18, 24) > 0.5 * PER_S

@@ -10,7 +10,7 @@ from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.overload import congestion_window
 from distribution_manager.core.overload.bottleneck import bottleneck_of
 from distribution_manager.core.overload.cpu_scheduler import CALL_COST
-from distribution_manager.core.routing import router
+from distribution_manager.core.routing.nearby_replica import NearbyReplicas
 from shadowq.protocol.commands import Content, Receive, Send
 from tests.cluster.loop import MS
 from tests.simulation.bounds import bounds
@@ -214,7 +214,7 @@ def test_an_owner_without_quiet_clients_leaves_another_owner_its_share_of_the_di
 
 
 def test_receives_get_fewer_huge_messages_over_a_congested_link_and_do_not_time_out(monkeypatch):
-    monkeypatch.setattr(router, "nearby_replica", lambda *_: "")
+    monkeypatch.setattr(NearbyReplicas, "choose", lambda *_: "")
     world = LoadedWorld(Capacities())
     world.produce("a", [0, 1], 1_000_000, 60, 1)
     world.run_until(4)
@@ -357,7 +357,7 @@ def test_a_backlog_drains_from_the_nearby_shadow_faster_than_a_link_could_carry_
 
 
 def test_many_consumers_of_a_distant_backlog_leave_the_link_to_a_quiet_queue(monkeypatch):
-    monkeypatch.setattr(router, "nearby_replica", lambda *_: "")  # as in a region without a replica
+    monkeypatch.setattr(NearbyReplicas, "choose", lambda *_: "")  # as in a region without a replica
     world = LoadedWorld(LINK)
     world.produce("a", [1], 10_000, 250, 6)
     world.run_until(7)

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from math import exp, inf
 from typing import NamedTuple
 
+from distribution_manager.core.cluster.node_lag import NodeLag
 from distribution_manager.core.cluster.return_wait import ReturnWait
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, KIB, MIB
@@ -52,7 +53,7 @@ class LinkEstimate(NamedTuple):
     """Its round trip without queues, and what it has just carried in that time at least.
 
     ``is_probing``: its queue should be short now, since paths measure their base latency.
-    ``yields``: it leads to a lagging replica that gets no room (follower_progress.py), and quiet calls go first.
+    ``yields``: it leads to a lagging replica that gets no room (node_lag.py), and quiet calls go first.
     """
 
     trip_ms: float
@@ -82,7 +83,8 @@ class LinkCredit:
         self.sent_bytes = self._pinged_bytes = self._arrived_bytes = 0
         self.unchecked_bytes = PIECE_BYTES
         self.waiting: OrderedDict[ShardKey, None] = OrderedDict()
-        self.congested_until_ms = self.thin_until_ms = self.behind_until_ms = self.trails_until_ms = 0
+        self.congested_until_ms = self.thin_until_ms = self.behind_until_ms = 0
+        self.lag = NodeLag()
         self._window_bytes = self._limit_bytes = CREDIT_BYTES_FIRST
         self._piece_bytes = self.carried_bytes = 0
         self._pings: deque[_OpenPing] = deque()

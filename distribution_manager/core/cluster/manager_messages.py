@@ -61,7 +61,7 @@ class NodeView(Value, frozen=True):
     queued_ms: float = 0.0
     """See RoundTrip."""
     trails: bool = False
-    """See follower_progress.py."""
+    """See node_lag.py."""
 
 
 class View(Value, frozen=True):
@@ -163,7 +163,7 @@ class Verdict(enum.IntEnum):
 class Reply(Value, frozen=True, tag=5):
     """``usable_ms``: for how long after the Forward a receive's result may go to the client. None: no limit.
 
-    ``may_find_more`` and ``result_bytes``: see Request.
+    ``may_find_more``, ``result_bytes`` and ``substitute``: see Request.
     """
 
     request: int
@@ -175,6 +175,7 @@ class Reply(Value, frozen=True, tag=5):
     usable_ms: int | None = None
     may_find_more: bool = False
     result_bytes: int = 0
+    substitute: str | None = None
 
 
 class Withdraw(Value, frozen=True, tag=7):

@@ -85,8 +85,8 @@ class CongestionWindow:
         "_is_probed", "_last_ms", "_late_since", "_latency_ms", "_least_ms", "_needed_size", "_next_probe_ms",
         "_probe_end_ms", "_probe_limit", "_probe_ms", "_probed", "_quiet_late_ms", "_quiet_ms", "_ramp_gain",
         "_ramps_up", "_refilled_ms", "_size_before", "_unix_ms", "_unprobed_ms", "_usual_cost", "answer_wait_ms",
-        "base_ms", "flight", "lacks_cores", "leaves_room", "limit", "next_send_ms", "ramped_ms", "round_ms", "size",
-        "to_owner_ms",
+        "base_ms", "flight", "lacks_cores", "leaves_room", "limit", "next_send_ms", "ramped_ms", "rests_until_ms",
+        "round_ms", "size", "to_owner_ms",
     )  # fmt: skip
 
     def __init__(self, unix_ms: Callable[[], int], size: float = 0) -> None:
@@ -105,7 +105,8 @@ class CongestionWindow:
         """For a replica to catch up."""
         self.ramped_ms = -inf
         """When it last grew quickly."""
-        self.next_send_ms = 0.0
+        self.next_send_ms = self.rests_until_ms = 0.0
+        """Until the latter, even an empty path waits. One large operation from each manager would leave no room."""
         self._unix_ms = unix_ms
         self._is_probed = False
         """Until then, the base is the least latency."""
@@ -283,6 +284,9 @@ class CongestionWindow:
             trip_ms = min(halfway_ms, PACING_LATENCIES_MAX * min(self._full_ms, self._latency_ms)) / PACING_GAIN
         pause_ms = min(1, cost / self.limit) * trip_ms
         self.next_send_ms = max(self.next_send_ms, now_ms - burst_ms - 2 * self.round_ms) + pause_ms
+        if self.leaves_room and now_ms < self._probe_end_ms and cost > self.limit / 2:
+            self.rests_until_ms = min(self._probe_end_ms, now_ms + cost / self.limit * self._unprobed_ms)
+            self.next_send_ms = max(self.next_send_ms, self.rests_until_ms)
 
     def forget_base(self) -> None:
         """A replica has fallen silent, so the quorum may be farther away. That delay is no queue."""

@@ -20,6 +20,7 @@ from distribution_manager.core.overload.fair_queue import RECEIVES, SENDS, FairQ
 from distribution_manager.core.overload.load_shedding import LoadShedding
 from distribution_manager.core.overload.operation_costs import OPERATION_BYTES, ReceiveSizes, priority_of, result_cost
 from distribution_manager.core.queue_config.shard_layout import is_asynchronous
+from distribution_manager.core.routing.nearby_replica import NearbyReplicas
 from distribution_manager.core.routing.path import CONGESTED_MS, STUCK_MS, PacedRequest, Path
 from distribution_manager.core.routing.request import Request
 from shadowq.protocol.commands import Receive, Refusal, Refused, Send, ShardKey
@@ -63,6 +64,7 @@ class FlowControl:
         self,
         env: Environment,
         shedding: LoadShedding,
+        nearby: NearbyReplicas,
         dispatch: Callable[[PacedRequest], None],
         postpone: Callable[[PacedRequest], None],
     ) -> None:
@@ -73,6 +75,7 @@ class FlowControl:
         """The sends that ``withdraw`` can end."""
         self._env = env
         self._shedding = shedding
+        self._nearby = nearby
         self._dispatch = dispatch
         self._postpone = postpone
         self._paths: dict[_PathId, Path] = {}
@@ -112,7 +115,8 @@ class FlowControl:
     def _meter(self, request: PacedRequest, command: Receive) -> int:
         """Returns its cost. It may ask for fewer messages, unless an owner may have had it."""
         sizes, shard = self.receive_sizes, request.shard
-        if _is_refusable(request) and not sizes.are_nearby(shard) and self._path_of(request).is_congested(self._env):
+        is_congested = not sizes.are_nearby(shard) and self._path_of(request).is_congested(self._env)
+        if _is_refusable(request) and (is_congested or self._nearby.substitute(shard)):
             request.command = command = sizes.shortened(shard, command)
         return sizes.cost_of(shard, command)
 
@@ -194,15 +198,13 @@ class FlowControl:
 
     # --- the way out -----------------------------------------------------------------------------------------------
 
-    def received(self, request: PacedRequest, size_bytes: int, asked: int, got: int, *, is_forwarded: bool) -> None:
-        """Before ``leave``."""
+    def received(self, request: PacedRequest, size_bytes: int, asked: int, got: int, queued_ms: float | None) -> None:
+        """Before ``leave``. ``queued_ms``: of the link from the owner or a substitute, if the result came that way."""
         is_metered = request.shard in self.receive_sizes
-        is_nearby = is_metered and not is_forwarded and self._path_of(request).has_nearby_node(self._env)
+        is_nearby = is_metered and queued_ms is None and self._path_of(request).has_nearby_node(self._env)
         request.cost = result_cost(size_bytes, is_nearby)
         if asked and (is_metered or size_bytes >= LARGE_RESULT_BYTES):
-            link = self._env.links.managers.get(request.forwarded_to)
-            is_congested = is_forwarded and link is not None and link.round_trip.last_queued_ms >= CONGESTED_MS
-            if is_congested or (is_metered and size_bytes):
+            if (queued_ms or 0) >= CONGESTED_MS or (is_metered and size_bytes):
                 self.receive_sizes.hear_result(request.shard, size_bytes, asked, got, is_nearby)
             else:
                 self.receive_sizes.pop(request.shard, None)
@@ -255,7 +257,7 @@ class FlowControl:
         for path in paths:
             burst_ms = LONG_BURST_MS if path.is_own and self._prefers_batches else BURST_MS
             while path.queue.flows and path.window.flight < path.window.limit:
-                if path.window.next_send_ms > now_ms and path.window.flight:
+                if path.window.next_send_ms > now_ms and (path.window.flight or now_ms < path.window.rests_until_ms):
                     self._resume_later(path, burst_ms)
                     break
                 request = path.queue.pop(now_ms).item

@@ -1,5 +1,6 @@
-"""Which replica of this region may answer a forwarded operation: docs/design/delegated-commits.md.
+"""Which replica may answer a forwarded operation: docs/design/delegated-commits.md.
 
+It is that of this region, unless the owner has named a substitute for receives.
 The choice affects speed, never safety.
 """
 
@@ -10,33 +11,64 @@ from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import DELEGATED_ROUND_TRIP_MS_MIN, FORWARD_HOPS_MAX
 from distribution_manager.core.routing.request import Request
 from shadowq.protocol import versions
-from shadowq.protocol.commands import ChangeVisibility, Delete, Receive, Report, Send
+from shadowq.protocol.commands import ChangeVisibility, Delete, Receive, Report, Send, ShardKey
 
 AVOIDED_MS = 2_000
 """A node that has not delivered in time gets no receives for so long."""
+SUBSTITUTE_KEPT_MS = 10_000
 DELIVERY_MS_MIN, DELIVERY_MS_MAX, DELIVERY_BYTES_PER_MS = 50, 1_000, 128
 CATCH_UP_BYTES_PER_MS, HEARD_MS = 2_048, 500
 _DELEGATED = (Send, Receive, Delete, ChangeVisibility, Report)
 
 
-def nearby_replica(env: Environment, request: Request, avoided_until_ms: dict[str, int]) -> str:
-    """The node, for a request whose way is chosen; "" if only the owner is to answer."""
-    link = env.links.managers.get(request.forwarded_to)
-    if link is None or not link.round_trip.samples or link.round_trip.floor_ms < DELEGATED_ROUND_TRIP_MS_MIN:
+class NearbyReplicas:
+    def __init__(self, env: Environment) -> None:
+        self._env = env
+        self._avoided_until_ms: dict[str, int] = {}
+        self._substitutes: dict[ShardKey, tuple[str, int]] = {}
+        """Each with the time of the owner's advice."""
+
+    def choose(self, request: Request) -> str:
+        """The node, for a request whose way is chosen; "" if only the owner is to answer."""
+        env = self._env
+        link = env.links.managers.get(request.forwarded_to)
+        if link is None or not link.round_trip.samples or link.round_trip.floor_ms < DELEGATED_ROUND_TRIP_MS_MIN:
+            return ""
+        if request.repeated or request.hops < FORWARD_HOPS_MAX or not isinstance(request.command, _DELEGATED):
+            return ""
+        known = env.directory.shards.get(request.shard)
+        if known is None or env.version < versions.DELEGATED_COMMITS:
+            return ""
+        is_receive = type(request.command) is Receive
+        if is_receive and (substitute := self.substitute(request.shard)):
+            return substitute
+        for replica in known[0].replicas:
+            linked = env.links.nodes.get(replica.node)
+            if linked and linked.region == env.region and not env.links.node_probes[replica.node].slowness_ms:
+                return "" if is_receive and self._is_avoided(replica.node) else replica.node
         return ""
-    if request.repeated or request.hops < FORWARD_HOPS_MAX or not isinstance(request.command, _DELEGATED):
-        return ""
-    known = env.directory.shards.get(request.shard)
-    if known is None or env.version < versions.DELEGATED_COMMITS:
-        return ""
-    for replica in known[0].replicas:
-        linked = env.links.nodes.get(replica.node)
-        if linked is not None and linked.region == env.region and not env.links.node_probes[replica.node].slowness_ms:
-            is_avoided = type(request.command) is Receive and env.now.monotonic_ms < avoided_until_ms.get(
-                replica.node, 0
-            )
-            return "" if is_avoided else replica.node
-    return ""
+
+    def substitute(self, shard: ShardKey) -> str:
+        """Empty if there is none, or it is unfit."""
+        node, _ = self._substitutes.get(shard, ("", 0))
+        is_well = self._env.linked(node) and self._env.links.node_probes[node].impairment is None
+        return node if is_well and not self._is_avoided(node) else ""
+
+    def _is_avoided(self, node: str) -> bool:
+        return self._env.now.monotonic_ms < self._avoided_until_ms.get(node, 0)
+
+    def avoid(self, node: str) -> None:
+        self._avoided_until_ms[node] = self._env.now.monotonic_ms + AVOIDED_MS
+
+    def advised(self, shard: ShardKey, substitute: str) -> None:
+        if substitute:
+            self._substitutes[shard] = substitute, self._env.now.monotonic_ms
+        elif shard in self._substitutes and not any(map(self._is_avoided, self._avoided_until_ms)):
+            del self._substitutes[shard]
+
+    def sweep(self) -> None:
+        since_ms = self._env.now.monotonic_ms - SUBSTITUTE_KEPT_MS
+        self._substitutes = {shard: advice for shard, advice in self._substitutes.items() if advice[1] > since_ms}
 
 
 def delivery_timeout_ms(reply: Reply) -> int:
@@ -51,6 +83,12 @@ def delivery_timeout_ms(reply: Reply) -> int:
 
 
 def catch_up_ms(env: Environment, request: Request, reply: Reply) -> int:
-    """For a huge result, the timeout is extended up to this while the replica has been heard within HEARD_MS."""
-    limit_ms = min(reply.result_bytes // CATCH_UP_BYTES_PER_MS, (request.expires_ms - env.now.monotonic_ms) // 2)
+    """The timeout is extended up to this while the replica has been heard within HEARD_MS.
+
+    That is for a huge result, and for one that waits behind others on a substitute's link.
+    """
+    link, limit_ms = env.links.nodes.get(request.nearby), reply.result_bytes // CATCH_UP_BYTES_PER_MS
+    if link is not None and link.region != env.region:
+        limit_ms += DELIVERY_MS_MAX
+    limit_ms = min(limit_ms, (request.expires_ms - env.now.monotonic_ms) // 2)
     return limit_ms if reply.usable_ms is None else min(limit_ms, reply.usable_ms // 4)

@@ -63,6 +63,8 @@ class Request(msgspec.Struct, eq=False):
     """The owner has told that node to do so, or will once it has sent it the entry."""
     result_bytes: int = 0
     """Of the messages that such a receive has taken."""
+    substitute: str | None = None
+    """The shadow that the next receives should name as ``nearby``; "" for their region's own. None: no advice."""
 
     @property
     def arrived_ms(self) -> int:

@@ -30,13 +30,7 @@ from distribution_manager.core.overload.operation_costs import OPERATION_BYTES, 
 from distribution_manager.core.overload.waiting_limits import COUNTED_BYTES_MIN, WaitingBytes
 from distribution_manager.core.queue_config.shard_layout import further_shards
 from distribution_manager.core.routing.flow_control import FlowControl
-from distribution_manager.core.routing.nearby_replica import (
-    AVOIDED_MS,
-    HEARD_MS,
-    catch_up_ms,
-    delivery_timeout_ms,
-    nearby_replica,
-)
+from distribution_manager.core.routing.nearby_replica import HEARD_MS, NearbyReplicas, catch_up_ms, delivery_timeout_ms
 from distribution_manager.core.routing.paced_retries import PacedRetries
 from distribution_manager.core.routing.path import PacedRequest
 from distribution_manager.core.routing.request import Request
@@ -130,12 +124,12 @@ class Router:
         *,
         shedding: LoadShedding,
     ) -> None:
-        self.flow = FlowControl(env, shedding, self._route, self.wait)
+        self._nearby = NearbyReplicas(env)
+        self.flow = FlowControl(env, shedding, self._nearby, self._route, self.wait)
         self.detours = Detours(env)
         self._retries = PacedRetries(env, self.reconsider)
         self._unlinked_ms: dict[str, int] = {}
         """Since when requests go through a node to each manager to which there is no link."""
-        self._avoided_ms: dict[str, int] = {}
         self._env = env
         self._own = own
         self._disowned = disowned
@@ -275,9 +269,13 @@ class Router:
         if type(request.command) is not Receive:
             return
         size_bytes = weight_bytes([one.content for one in batch.messages])
-        is_forwarded = bool(request.forwarded_to) and not request.is_answered
+        links = self._env.links
+        link = links.nodes.get(request.nearby) if request.is_answered else links.managers.get(request.forwarded_to)
+        is_local = request.is_answered and (link is None or link.region == self._env.region)
+        is_forwarded = bool(request.forwarded_to) and not is_local
+        queued_ms = (link.round_trip.last_queued_ms if link else 0.0) if is_forwarded else None
         asked, got = request.command.max_messages, len(batch.messages)
-        self.flow.received(request, size_bytes, asked, got, is_forwarded=is_forwarded)
+        self.flow.received(request, size_bytes, asked, got, queued_ms)
         self._env.links.largest_bytes = max(self._env.links.largest_bytes, size_bytes)
         if is_forwarded:
             self._env.links.result_bytes += size_bytes
@@ -387,6 +385,7 @@ class Router:
             usable_ms,
             request.may_find_more,
             request.result_bytes,
+            request.substitute,
         )
         self._env.reply(request.connection, answer)
 
@@ -414,7 +413,7 @@ class Router:
         owner = self._next_owner(request.shard) or self._env.directory.epoch_and_owner(request.shard)[1]
         if owner is None or request.hops <= 0 or not self._choose_way(request, owner):
             return False
-        request.nearby = nearby_replica(self._env, request, self._avoided_ms)
+        request.nearby = self._nearby.choose(request)
         if request.size_bytes >= LARGE_BYTES and (link := self._env.links.managers.get(request.forwarded_to)):
             link.large_ms = self._env.now.monotonic_ms
         self._forward_number += 1
@@ -482,6 +481,8 @@ class Router:
         if message.verdict is not Verdict.DELEGATED:
             request.visible_ms = inf if message.usable_ms is None else request.forwarded_ms + message.usable_ms
         request.may_find_more = message.may_find_more
+        if message.substitute is not None:
+            self._nearby.advised(request.shard, message.substitute)
         if message.verdict is Verdict.NOT_OWNER:
             self._env.directory.hint(request.shard, message.epoch, message.owner)
             if request.forwarded_to == owner.manager:
@@ -509,7 +510,7 @@ class Router:
         if now_ms < until_ms and link is not None and now_ms - link.heard_ms < HEARD_MS:
             self._env.later(min(HEARD_MS, until_ms - now_ms), lambda: self._missed(request, until_ms))
         else:
-            self._avoided_ms[request.nearby] = now_ms + AVOIDED_MS
+            self._nearby.avoid(request.nearby)
             request.finish(Verdict.RETRY)
 
     def completed(self, message: Completed) -> None:
@@ -645,6 +646,7 @@ class Router:
                 self._forwarded.pop(request.forwarded, None)
             request.finish(Verdict.EXPIRED)
         self._quiet_clients.review(now_ms)
+        self._nearby.sweep()
         self.flow.sweep(request for mine in self._mine.values() for request in mine.values())
         self.relayed_ms = {shard: at_ms for shard, at_ms in self.relayed_ms.items() if now_ms - at_ms < NO_PROGRESS_MS}
         self.lost_ms = {shard: at_ms for shard, at_ms in self.lost_ms.items() if now_ms - at_ms < REDIRECTS_MS}

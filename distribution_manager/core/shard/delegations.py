@@ -2,6 +2,7 @@
 
 Model: a request that names such a replica waits here until that replica's vote is all that its entry lacks.
 A receive with a large result also waits for a replica that is a little behind: its link should carry the bodies once.
+If that replica is further behind, a *substitute* delivers: another shadow, whose link does not carry this log.
 Invariant: ``Replication.delegated_seq`` covers every entry that a replica may commit before the owner does.
 """
 
@@ -13,12 +14,16 @@ from operator import itemgetter
 
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.routing.request import Request
+from distribution_manager.core.shard.follower_progress import FollowerState
 from distribution_manager.core.shard.replication_and_commit import Replication
 from shadowq.protocol.limits import KIB, MIB
 from shadowq.protocol.node_messages import Delegate, Delegated
 
 LATE_RESULT_BYTES_MIN = 64 * KIB
 LAG_BYTES_MAX = 4 * MIB
+SUBSTITUTED_BYTES_MIN = 1 * KIB
+SOON_MS = 50
+"""A replica needs no substitute if it will have the entry within this, a round trip, and the result's transfer time."""
 
 
 class Delegations:
@@ -67,3 +72,28 @@ def _is_close(request: Request, replication: Replication) -> bool:
     """The result would have to cross the same link as the entries that the replica lacks."""
     node, lag_bytes_max = request.nearby, LAG_BYTES_MAX + request.result_bytes
     return replication.committed_with(node) > 0 and replication.unsent_bytes(node) <= lag_bytes_max
+
+
+def substitute_for(request: Request, env: Environment, replication: Replication) -> str:
+    """For receives like this one. Bodies from the owner would take the link that their region's replica needs."""
+    if not env.lacks_bandwidth or request.result_bytes < SUBSTITUTED_BYTES_MIN:
+        return ""
+    regions = {node: env.links.nodes[node].region for node in replication.followers if env.linked(node)}
+    own = next((node for node, region in regions.items() if region == request.region), "")
+    if not own or request.region == env.region or not _is_late(request, own, env, replication):
+        return ""
+    follower = replication.followers[own]
+    source = follower.source[0] if follower.state is FollowerState.LEARNING else ""
+    current = (one.node for one in replication.current_voters() if one.node not in (own, source))
+    return next((node for node in current if regions.get(node, env.region) != env.region), "")
+
+
+def _is_late(request: Request, node: str, env: Environment, replication: Replication) -> bool:
+    if not (request.nearby and replication.keeps_up(node)):  # a manager names no node that has just been late
+        return True
+    if request.result_bytes < LATE_RESULT_BYTES_MIN and replication.is_held(node):
+        return True
+    credit = env.links.credits[node]
+    lag_bytes = (replication.commit_seq - replication.followers[node].matched) * replication.entry_bytes
+    soon_bytes = (env.links.nodes[node].round_trip.least_ms + SOON_MS) * credit.bytes_per_ms
+    return lag_bytes * max(1, len(credit.waiting)) > request.result_bytes + soon_bytes  # shards take turns

@@ -17,6 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from distribution_manager.core.cluster.link_credit import BEHIND_KEPT_MS, PIECE_BYTES
+from distribution_manager.core.cluster.node_lag import Progress
 from distribution_manager.core.cluster.quorum import JointQuorum, quorum
 from distribution_manager.core.cluster.records import ReplicaId
 from distribution_manager.core.environment import Environment
@@ -252,7 +253,7 @@ class Replication:
         last_source, matched_then = follower.source
         useless = last_source if matched_then == follower.matched else ""
         env = self._env
-        follower.note_lag(follower.next_seq - 1, self.commit_seq, env.now.monotonic_ms)
+        self._note_lag(follower, follower.next_seq - 1)
 
         def rank(other: Follower) -> tuple[bool, bool, int, float]:
             link = env.links.nodes.get(other.node)
@@ -267,6 +268,10 @@ class Replication:
         if address and source is not None:
             self.send_commit(source.node)  # a node gives other nodes only entries that it knows to be committed
             self._env.send(follower.node, Learn(self.shard, self.token, address))
+
+    def _note_lag(self, follower: Follower, held_seq: int) -> None:
+        progress = Progress(held_seq, self.commit_seq, self.entry_bytes)
+        follower.credit.lag.note(self.shard, progress, self._env.now.monotonic_ms)
 
     def _can_be_source(self, follower: Follower) -> bool:
         return follower.state in _SENT_TO and follower.matched >= self.base.seq
@@ -381,7 +386,7 @@ class Replication:
             return False
         if (self.commit_seq - follower.matched) * self.window_bytes >= credit.behind_bytes * len(self.window):
             credit.behind_until_ms = self._env.now.monotonic_ms + BEHIND_KEPT_MS
-            follower.note_lag(follower.matched, self.commit_seq, self._env.now.monotonic_ms)
+            self._note_lag(follower, follower.matched)
         if not (credit.is_left or (credit.may_be_overdrawn and self._lacks_little(follower))):
             credit.waiting[self.shard] = None
             return False
@@ -457,10 +462,14 @@ class Replication:
         follower = self.followers.get(node)
         return follower is not None and follower.state is _STREAMING
 
-    def unsent_bytes(self, node: str) -> int:
-        """Of committed entries, by the window's mean size."""
-        entries = self.commit_seq + 1 - self.followers[node].next_seq
-        return max(0, entries) * self.window_bytes // max(1, len(self.window))
+    @property
+    def entry_bytes(self) -> float:
+        """The mean size in the window."""
+        return self.window_bytes / max(1, len(self.window))
+
+    def unsent_bytes(self, node: str) -> float:
+        """Of committed entries."""
+        return max(0, self.commit_seq + 1 - self.followers[node].next_seq) * self.entry_bytes
 
     def is_held(self, node: str) -> bool:
         return self.keeps_up(node) and not self._is_current(self.followers[node])

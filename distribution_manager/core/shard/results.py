@@ -24,7 +24,7 @@ from distribution_manager.core.limits import (
 from distribution_manager.core.routing.request import Request, if_it_names_shards
 from distribution_manager.core.shard import change_reasons
 from distribution_manager.core.shard.dead_letter_wait import DeadLetterWait
-from distribution_manager.core.shard.delegations import Delegations
+from distribution_manager.core.shard.delegations import Delegations, substitute_for
 from distribution_manager.core.shard.replication_and_commit import Replication
 from shadowq.protocol.commands import Accept, Act, Batch, Command, Repair, Result, Summary, weight_bytes
 from shadowq.protocol.damage import STAND_IN_SENDERS, has_stand_in, is_lost
@@ -174,11 +174,13 @@ class Results:
 
     def _finish(self, request: Request, result: Result | None, summary: Summary) -> None:
         """An Accept gets the summary, too: its seq is the cause of the Settle that follows."""
-        if request.is_delegated and isinstance(result, Batch) and result.messages:
+        if isinstance(result, Batch) and result.messages and (request.nearby or request.region != self._env.region):
             request.result_bytes = _bytes_of(result)
-            self._note_timeout(request, result)
-            request.finish(Verdict.DELEGATED)
-            return
+            request.substitute = substitute_for(request, self._env, self._replication)
+            if request.is_delegated:
+                self._note_timeout(request, result)
+                request.finish(Verdict.DELEGATED)
+                return
         if isinstance(result, Batch) and has_stand_in(result):
             result = self._withhold_lost(result)
         if isinstance(result, Batch):

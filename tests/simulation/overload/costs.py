@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from math import inf
 from typing import Any
 
@@ -17,6 +18,7 @@ from distribution_manager.core.cluster.manager_messages import Forward
 from distribution_manager.core.overload.cpu_scheduler import CALL_COST, Ticket
 from distribution_manager.core.overload.fair_queue import FlowId
 from distribution_manager.links.node_links import in_frames
+from shadow_nodes.core.replica_catch_up import Pull
 from tests.cluster.environment import Action
 from tests.cluster.loop import MS, SECOND
 from tests.cluster.process import Process, Waiting
@@ -30,6 +32,7 @@ READING_SHARE = 0.1
 """Of a call's CPU time: what a refused one takes, too."""
 PROGRESS_US = 50 * MS
 """As LinkSocket reports the parts of a large frame."""
+COPY_TURN_US = 20 * MS
 METER_US = 500 * MS
 SLICE_US = 100 * MS
 """Linux grants a disk's quota for so long at once. A write beyond it waits until the quota has caught up."""
@@ -74,6 +77,21 @@ class CostlyWorld(World):
             after_us = at_us - self.loop.now_us + self.plan.latency_us[way[0]][way[1]]
             self.loop.later(after_us, pipe.connection.deliver, pipe.target, [])
         return int(self._link_free_us[way])
+
+    def answer_copy(self, source: NodeProcess, node: NodeProcess, pull: Pull, answer: object, arrive: Action) -> None:
+        """A log's copy shares the link as a TCP connection does. Snapshots take no time."""
+        way, sent = (source.region, node.region), partial(super().answer_copy, source, node, pull, answer, arrive)
+
+        def send(left_us: float) -> None:
+            if left_us <= 0:
+                sent()
+                return
+            self._link_free_us[way] = max(self._link_free_us[way], self.loop.now_us) + min(left_us, COPY_TURN_US)
+            self.loop.later(self._link_free_us[way] - self.loop.now_us, send, left_us - COPY_TURN_US)
+
+        entries = answer if type(answer) is list and way[0] != way[1] else []
+        trip_us = 2 * self.plan.latency_us[way[0]][way[1]]  # a real copy streams, and does not ask for each part
+        send(sum(len(entry.data) for entry in entries) * SECOND / self.capacities.link - trip_us)
 
     def write(self, node: NodeProcess, written: Action) -> None:
         took_us = (
