@@ -176,6 +176,12 @@ class Environment:
         self.links.credits[node].pinged(self.now.monotonic_ms, is_heartbeat=is_heartbeat)
         self.send(node, Ping(self.now.monotonic_ms, self.etcd_report, congested))
 
+    @property
+    def uses_links(self) -> bool:
+        """Whether live traffic would notice a bulk transfer on this manager's links."""
+        own = self.links.reports.get(self.me.manager)
+        return self.lacks_bandwidth or (own is not None and own[1].loaded)
+
     def lags(self, node: str) -> bool:
         """Whether it has been behind our shards for some seconds, at any speed."""
         credit = self.links.credits.get(node)

@@ -42,9 +42,10 @@ class CopyPriority:
         self._core = core
         self._pausing = 0
 
-    async def give_way(self, owed_bytes: Callable[[], float]) -> None:
+    async def give_way(self, owed_bytes: Callable[[], float], to_region: str | None = None) -> None:
         """Call it after each part of a copy. ``owed_bytes``: what counts towards the rate. It may shrink meanwhile."""
-        if not self._core.traffic.is_saturated(self._core.room.load):
+        core = self._core
+        if not core.traffic.is_saturated(core.room.load, (core.config.region, to_region) if to_region else None):
             return
         self._pausing += 1
         try:

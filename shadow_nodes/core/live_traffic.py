@@ -25,7 +25,9 @@ class LiveTraffic:
     def __init__(self) -> None:
         self.gathered: dict[LinkId, int] = defaultdict(int)
         self._writing: dict[LinkId, int] = {}
-        self._ticks = self._active_until = self._congested_until = 0
+        self._ticks = self._active_until = 0
+        self._congested_until: dict[str, int] = {}
+        """By the region of the manager whose entries queue."""
 
     def tick(self) -> None:
         self._ticks += 1
@@ -46,13 +48,14 @@ class LiveTraffic:
     def unwritten_bytes(self, link: LinkId) -> int:
         return self.gathered.get(link, 0) + self._writing.get(link, 0)
 
-    def hear_of_congestion(self) -> None:
-        self._congested_until = self._ticks + REMEMBERED_TICKS
+    def hear_of_congestion(self, region: str) -> None:
+        self._congested_until[region] = self._ticks + REMEMBERED_TICKS
 
-    def is_saturated(self, load: Load) -> bool:
+    def is_saturated(self, load: Load, ends: tuple[str, str] | None = None) -> bool:
+        """``ends``: the regions between which a copy goes, if they are known. A third region's links do not count."""
         backlog_bytes = sum(self.gathered.values()) + self.writing_bytes
         return (
-            self._ticks < self._congested_until
+            any(self._ticks < self._congested_until.get(region, 0) for region in ends or self._congested_until)
             or (load.cpu >= SATURATED_SHARE and self._ticks < self._active_until)
             or (load.disk_busy >= SATURATED_SHARE and backlog_bytes >= BACKLOG_BYTES_MIN)
         )

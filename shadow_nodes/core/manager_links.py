@@ -25,6 +25,7 @@ class _Link:
     def __init__(self, hello: Hello, now: Now) -> None:
         self.manager = hello.manager
         self.process_id = hello.process_id
+        self.region = hello.region
         self.versions = hello.version, hello.newest
         self.heard_ms = now.monotonic_ms
         self.bound_ms: int | None = None
@@ -84,6 +85,9 @@ class ManagerLinks:
     def process(self, link: LinkId) -> tuple[str, int]:
         known = self._links[link]
         return known.manager, known.process_id
+
+    def region(self, link: LinkId) -> str:
+        return self._links[link].region
 
     def link_to(self, process_id: int) -> LinkId | None:
         found = (link for link, known in self._links.items() if known.process_id == process_id and not known.superseded)

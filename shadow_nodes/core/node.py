@@ -333,7 +333,7 @@ class NodeCore:
         faults = Faults(write_stalled, tuple(self.census.quarantined[:TROUBLED_SHARDS_MAX]))
         reports = self._links.exchange_reports(link, message.etcd_report)
         if message.congested:
-            self.traffic.hear_of_congestion()
+            self.traffic.hear_of_congestion(self._links.region(link))
         load, unwritten = self.room.load, self.traffic.unwritten_bytes(link) + self.shaper.held_bytes[link]
         pong = Pong(message.sent_at, now.clock_ms, load, identity.age, identity.written_ms, faults, reports, unwritten)
         if self.checked.damage:

@@ -75,11 +75,16 @@ class ReplicaRoutes:
         response.content_type = "application/octet-stream"
         await response.prepare(request)
         with _until_peer_leaves(request):
-            await self._stream_log(response, shard, entries, bytes_max)
+            await self._stream_log(response, shard, entries, bytes_max, request.query.get("region"))
         return response
 
     async def _stream_log(
-        self, response: web.StreamResponse, shard: ShardKey, entries: list[LogEntry] | None, left_bytes: int
+        self,
+        response: web.StreamResponse,
+        shard: ShardKey,
+        entries: list[LogEntry] | None,
+        left_bytes: int,
+        to_region: str | None,
     ) -> None:
         def committed_seq() -> int:
             replica = self._driver.core.replicas.get(shard)
@@ -91,7 +96,7 @@ class ReplicaRoutes:
             await _write(response, part)
             allowance.use(len(entries), len(part))
             if entries[-1].seq < committed_seq():
-                await self._priority.give_way(allowance.owed_bytes)
+                await self._priority.give_way(allowance.owed_bytes, to_region)
             await asyncio.sleep(0)  # a write to a fast peer never waits
             left_bytes -= len(part)
             entries = self._read(shard, entries[-1].seq) if left_bytes > 0 else None
@@ -159,7 +164,7 @@ class ReplicaRoutes:
             while part is not None:
                 await _write(response, part)
                 if self._driver.now().monotonic_ms < yields_until_ms:
-                    await self._priority.give_way(partial(len, part))
+                    await self._priority.give_way(partial(len, part), request.query.get("region"))
                 part = await self._next_part(thread, reader)
             await response.write_eof()
         return response

@@ -16,7 +16,7 @@ from distribution_manager.core.cluster.manager_messages import Origin, Verdict
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.overload.bottleneck import answer_wait_ms, bottleneck_of
 from distribution_manager.core.overload.congestion_window import BURST_MS, LARGE_BYTES, LONG_BURST_MS
-from distribution_manager.core.overload.fair_queue import RECEIVES, SENDS, FairQueue, FlowId, Waiter
+from distribution_manager.core.overload.fair_queue import BACKGROUND, RECEIVES, SENDS, FairQueue, FlowId, Waiter
 from distribution_manager.core.overload.load_shedding import LoadShedding
 from distribution_manager.core.overload.operation_costs import OPERATION_BYTES, ReceiveSizes, priority_of, result_cost
 from distribution_manager.core.queue_config.shard_layout import is_asynchronous
@@ -297,7 +297,8 @@ class FlowControl:
         self._prefers_batches = is_alone and env.cpu >= BATCHING_CPU
         for key, path in list(self._paths.items()):
             path.window.lacks_cores = lacks_cores
-            path.window.leaves_room = bool(path.queue.flows) and path.has_trailing_node(env)
+            is_flooded = any(priority in (SENDS, BACKGROUND) for _, _, priority in path.queue.flows)
+            path.window.leaves_room = is_flooded and path.has_trailing_node(env)
             path.note_pace(now_ms)
             path.note_silences(env.links.nodes, now_ms)
             if (link := env.links.managers.get(path.owner)) is not None:

@@ -22,6 +22,7 @@ from shadowq.protocol.node_messages import Delegate, Delegated
 LATE_RESULT_BYTES_MIN = 64 * KIB
 LAG_BYTES_MAX = 4 * MIB
 SUBSTITUTED_BYTES_MIN = 1 * KIB
+CONGESTED_MS = 5
 SOON_MS = 50
 """A replica needs no substitute if it will have the entry within this, a round trip, and the result's transfer time."""
 
@@ -76,24 +77,27 @@ def _is_close(request: Request, replication: Replication) -> bool:
 
 def substitute_for(request: Request, env: Environment, replication: Replication) -> str:
     """For receives like this one. Bodies from the owner would take the link that their region's replica needs."""
-    if not env.lacks_bandwidth or request.result_bytes < SUBSTITUTED_BYTES_MIN:
+    if request.result_bytes < SUBSTITUTED_BYTES_MIN or request.region == env.region or not env.uses_links:
         return ""
     regions = {node: env.links.nodes[node].region for node in replication.followers if env.linked(node)}
     own = next((node for node, region in regions.items() if region == request.region), "")
-    if not own or request.region == env.region or not _is_late(request, own, env, replication):
+    is_congested = own and (env.lacks_bandwidth or env.links.nodes[own].round_trip.queued_ms >= CONGESTED_MS)
+    if not is_congested or not _is_late(request, own, env, replication):
         return ""
-    follower = replication.followers[own]
-    source = follower.source[0] if follower.state is FollowerState.LEARNING else ""
-    current = (one.node for one in replication.current_voters() if one.node not in (own, source))
+    current = (one.node for one in replication.current_voters() if one.node != own)
     return next((node for node in current if regions.get(node, env.region) != env.region), "")
 
 
 def _is_late(request: Request, node: str, env: Environment, replication: Replication) -> bool:
-    if not (request.nearby and replication.keeps_up(node)):  # a manager names no node that has just been late
+    """Whether the node still waits for the owner's entries. One that copies does so over a shadow's link."""
+    follower = replication.followers[node]
+    if follower.state is not FollowerState.STREAMING:
+        return follower.state is FollowerState.PROBING
+    if not request.nearby:  # its manager has just waited for it in vain
         return True
     if request.result_bytes < LATE_RESULT_BYTES_MIN and replication.is_held(node):
         return True
     credit = env.links.credits[node]
-    lag_bytes = (replication.commit_seq - replication.followers[node].matched) * replication.entry_bytes
+    lag_bytes = (replication.commit_seq - follower.matched) * replication.entry_bytes
     soon_bytes = (env.links.nodes[node].round_trip.least_ms + SOON_MS) * credit.bytes_per_ms
     return lag_bytes * max(1, len(credit.waiting)) > request.result_bytes + soon_bytes  # shards take turns

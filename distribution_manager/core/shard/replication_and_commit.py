@@ -248,7 +248,7 @@ class Replication:
 
     def _copy_from_another(self, follower: Follower) -> None:
         """Has the follower copy from the node that holds most. If the last source did not help, another is chosen:
-        the follower may be unable to reach the last one. While a link is saturated, a shadow that has every commit
+        the follower may be unable to reach the last one. Under load, a shadow that has every commit
         comes first: its links are probably idle."""
         last_source, matched_then = follower.source
         useless = last_source if matched_then == follower.matched else ""
@@ -258,7 +258,7 @@ class Replication:
         def rank(other: Follower) -> tuple[bool, bool, int, float]:
             link = env.links.nodes.get(other.node)
             is_elsewhere = link is not None and link.region != env.region
-            spares_link = env.lacks_bandwidth and is_elsewhere and other.matched >= self.commit_seq
+            spares_link = env.uses_links and is_elsewhere and other.matched >= self.commit_seq
             return other.node != useless, spares_link, other.matched, -env.distance_ms(other.node)
 
         others = (other for other in self.followers.values() if other is not follower and self._can_be_source(other))

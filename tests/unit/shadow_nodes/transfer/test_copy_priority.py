@@ -16,8 +16,10 @@ from shadowq.protocol.node_messages import Appended, Learn, Load, Ping, Pong
 from tests.unit.shadow_nodes.node_harness import SHARD, TOKEN, append, sends_entry
 
 
+@pytest.mark.parametrize("ends", [("r1", "r2"), ("r2", "r1"), ("r2", "r3")])
 @pytest.mark.parametrize("congested", [False, True])
-async def test_a_copy_pauses_for_a_congested_link_and_finishes(start_node, connect, monkeypatch, congested) -> None:
+async def test_a_copy_pauses_for_a_congested_link_and_finishes(start_node, connect, monkeypatch, congested, ends):
+    """The manager is in r1."""
     pauses = []
 
     async def sleep(seconds: float) -> None:
@@ -26,7 +28,8 @@ async def test_a_copy_pauses_for_a_congested_link_and_finishes(start_node, conne
     monkeypatch.setattr(copy_priority, "asyncio", SimpleNamespace(sleep=sleep))
     monkeypatch.setattr(live_traffic, "REMEMBERED_TICKS", 10_000)
     monkeypatch.setattr(live_traffic, "SATURATED_SHARE", 2)
-    source, target = await start_node(MemoryStore("a")), await start_node(MemoryStore("b"), node="b")
+    source = await start_node(MemoryStore("a"), region=ends[0])
+    target = await start_node(MemoryStore("b"), node="b", region=ends[1])
     to_source, to_target = await connect(source), await connect(target)
     await to_source.fence()
     await to_source.append(1, *(sends_entry(seq, body="x" * 500_000) for seq in range(1, 7)))
@@ -35,7 +38,7 @@ async def test_a_copy_pauses_for_a_congested_link_and_finishes(start_node, conne
     await to_target.fence()
     await to_target.send(Learn(SHARD, TOKEN, f"127.0.0.1:{source.port}"))
     await to_target.take(Appended, lambda answer: answer.seq == 6)
-    assert bool(pauses) == congested
+    assert bool(pauses) == (congested and "r1" in ends)
 
 
 @pytest.mark.parametrize(("commits_per_s", "least_per_s", "most_per_s"), [(0, 8, 8), (50, 70, 85), (200, 250, 310)])

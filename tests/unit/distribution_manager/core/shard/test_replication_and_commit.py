@@ -36,7 +36,7 @@ class FakeEnvironment:
     """All nodes are linked. a is the nearest. ``sources``: the nodes that followers were asked to copy from."""
 
     now = Now(1_000, 1_000)
-    lacks_bandwidth = False
+    uses_links = False
 
     def __init__(self) -> None:
         self.sources: list[str] = []
