@@ -37,9 +37,10 @@ class DrainWorld(PeakWorld):
         before = [call for call in deliveries if call.began_s < CALM_S]
         failed = [call for call in (*deletes, *self._quiet[0], *self._quiet[1]) if call.status != "ok"]
         # a manager's CPU time goes to its consumers first, so their calls count, too
-        shared = self.peak.resource == "manager_cpu" and self.consumers[0] in self.peak.regions
+        region, resource = self.consumers[0], self.peak.resource
+        shared = region != "a" if resource == "owner_cpu" else resource == "manager_cpu" and region in self.peak.regions
         calls = sum(WARM_S <= call.ended_s < PEAK_S for call in (*receives, *deletes)) if shared else 0
-        used = calls * CALL_COST / (PEAK_S - WARM_S) / self.capacities.manager_cpu
+        used = calls * CALL_COST / (PEAK_S - WARM_S) / getattr(self.capacities, resource)
         sent, *bounds = self.figures["goodput"]
         return {
             "goodput": (sent + used, *bounds),

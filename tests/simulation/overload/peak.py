@@ -75,7 +75,7 @@ class PeakWorld(LoadedWorld):
         return {}
 
     def _judged_run(self) -> Report:
-        peak, epochs = self.peak, [record.epoch for record in self.records().values()]
+        peak, epochs = self.peak, self.unplanned_epochs()
         calm, half = self._phase(0.5, CALM_S)
         quiet, by_region = self._phase(peak.times, PEAK_S)
         self.run_until(END_S)
@@ -98,7 +98,7 @@ class PeakWorld(LoadedWorld):
             "named rightly": (named, 0.5, 1),
             "failed": (statuses["failed"] + sum(call.status != "ok" for call in unloaded), 0, 0),
             "refused but stored": (self.stored() - statuses["ok"], 0, 0),
-            "takeovers": (sum(record.epoch for record in self.records().values()) - sum(epochs), 0, 0),
+            "takeovers": (self.unplanned_epochs() - epochs, 0, 0),
         }
         self.figures |= self._further_figures(calm, quiet, loud)
         return self.judged(self.figures, statuses, peak.resource, peak)

@@ -14,6 +14,7 @@ import msgspec
 
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.overload.operation_costs import priority_of
+from distribution_manager.core.shard.change_reasons import LOAD
 from shadowq.protocol.commands import Batch, Command, Content, Delete, Receive, Refused, Send
 from tests.cluster.loop import MS, SECOND
 from tests.cluster.manager import Manager
@@ -95,6 +96,10 @@ class LoadedWorld(CostlyWorld):
     def stored(self) -> int:
         held = (sum(one.machine.messages() for one in node.core.replicas.values()) for node in self.node_list)
         return max(held) - self._held_before
+
+    def unplanned_epochs(self) -> int:
+        """A promotion for load takes one."""
+        return sum(record.epoch - (record.promoted_for == LOAD) for record in self.records().values())
 
     def judged(self, figures: dict, statuses: Counter, resource: str, mix: object) -> Report:
         """``figures``: each with its least and its greatest value."""
