@@ -1,5 +1,7 @@
 """A replica lags while a flood uses all of its link."""
 
+from math import inf
+
 import pytest
 
 from tests.simulation.overload.costs import Capacities
@@ -12,6 +14,10 @@ PER_S = RATE / SIZE
 def lag_s(world):
     held = [node.core.replicas[world.shards[0]].machine.messages() for node in world.node_list]
     return (max(held) - min(held)) / PER_S
+
+
+def committed(world, node):
+    return sum(world.nodes[node].core.replicas[shard].committed.seq for shard in world.shards)
 
 
 def pause(world):
@@ -59,16 +65,20 @@ def test_acknowledgements_that_wait_behind_a_flood_cause_no_lag():
 )
 def test_it_catches_up_while_its_region_consumes(queues, size, producers, consumers):
     world, per_s = LoadedWorld(Capacities(link=RATE), queues, seed=2), RATE / size
-    sends = [world.produce(region, list(range(queues)), size, 2 * per_s / len(producers), 60) for region in producers]
-    receives = [world.consume(region, one, max(1, 8 // queues), 60)[0] for region in consumers for one in range(queues)]
+    sends = [world.produce(region, list(range(queues)), size, 2 * per_s / len(producers), 70) for region in producers]
+    receives = [world.consume(region, one, max(1, 8 // queues), 70)[0] for region in consumers for one in range(queues)]
     pause(world)
-    world.run_until(44)
-    before = sum(world.nodes["na"].core.replicas[shard].committed.seq for shard in world.shards)
-    world.run_until(45)
-    assert sum(world.nodes["nb"].core.replicas[shard].committed.seq for shard in world.shards) >= before
+    world.run_until(15)
+    half_a_second_ago = inf
+    while committed(world, "nb") < half_a_second_ago:
+        assert world.now_s < 60
+        half_a_second_ago = committed(world, "na")
+        world.run_until(world.now_s + 0.5)
+    end_s = world.now_s
+    world.run_until(end_s + 10)
     for kind in sends, receives:
-        assert sum(goodput(calls, 10, 45) for calls in kind) > 0.8 * per_s
-        assert not [call for calls in kind for call in calls if call.status == "failed" and call.began_s < 35]
+        assert sum(goodput(calls, 10, end_s) for calls in kind) > 0.8 * per_s
+        assert not [call for calls in kind for call in calls if call.status == "failed" and call.began_s < end_s]
 
 
 def test_consumers_do_without_a_substitute_that_their_manager_cannot_hear():

@@ -7,6 +7,7 @@ Invariant: a node that is too slow, or gains nothing by the room, does not keep 
 
 from __future__ import annotations
 
+from math import inf
 from typing import NamedTuple
 
 from shadowq.protocol.commands import ShardKey
@@ -15,10 +16,10 @@ COMPARED_MS, COMPARED_ENTRIES = 2_000, 16
 """Its progress is compared with at least so much of the quorum's."""
 LAG_SHARE_MIN, LAG_SHARE_KEPT = 1 / 4, 1 / 8
 """Of what was committed meanwhile: the lag at which it begins to trail, and that at which it stops."""
-SPEED_MIN, SPEED_MAX = 0.9, 1.3
+SPEED_MIN, GAINING_SPEED, SPEED_MAX = 0.9, 1.03, 1.3
 TRAILING_KEPT_MS, LAG_KEPT_MS = 3_000, 5_000
 TRIAL_MS, REST_MS = 10_000, 40_000
-"""If so much time with room has not shortened its lag, it gets none for a while."""
+"""If it has never gained in so much time with room, it gets none for a while."""
 
 
 class Progress(NamedTuple):
@@ -38,8 +39,8 @@ class NodeLag:
         self.lasts_until_ms = self.trails_until_ms = self._rests_until_ms = self._compared_ms = self._entries = 0
         self._before: dict[ShardKey, Progress] = {}
         self._latest: dict[ShardKey, Progress] = {}
-        self._trial: tuple[int, float] | None = None
-        """When it began, and the lag in bytes then."""
+        self._trial_ms = -inf
+        """Since when it has had room without gaining."""
 
     def note(self, shard: ShardKey, progress: Progress, now_ms: int) -> None:
         before = self._before.setdefault(shard, progress)
@@ -62,14 +63,13 @@ class NodeLag:
             return
         self.lasts_until_ms = now_ms + LAG_KEPT_MS
         if SPEED_MIN <= speed <= SPEED_MAX:
-            self._ask_for_room(lag_bytes, now_ms)
+            self._ask_for_room(speed, now_ms)
 
-    def _ask_for_room(self, lag_bytes: float, now_ms: int) -> None:
+    def _ask_for_room(self, speed: float, now_ms: int) -> None:
         if now_ms < self._rests_until_ms:
             return
         self.trails_until_ms = now_ms + TRAILING_KEPT_MS
-        began_ms, before_bytes = self._trial = self._trial or (now_ms, lag_bytes)
-        if now_ms - began_ms >= TRIAL_MS:
-            self._trial = None
-            if lag_bytes >= before_bytes and now_ms - began_ms < 2 * TRIAL_MS:  # an older one was of another lag
-                self._rests_until_ms = now_ms + REST_MS
+        if speed >= GAINING_SPEED or now_ms - self._trial_ms >= 2 * TRIAL_MS:  # an older trial was of another lag
+            self._trial_ms = now_ms
+        elif now_ms - self._trial_ms >= TRIAL_MS:
+            self._rests_until_ms = now_ms + REST_MS
