@@ -28,7 +28,7 @@ Pacing = Callable[[float], LinkEstimate | None]
 """None unless a frame of so many bytes should wait here now."""
 
 PACED_FRAME_BYTES_MIN = 4 * KIB
-OVERTAKING_BYTES, OVERTAKING_SHARE = 32 * KIB, 1 / 4
+OVERTAKING_BYTES, OVERTAKING_SHARE = 32 * KIB, 0.45
 """So much overtakes in a row, or this share of the paced frame and of the window. Each fragment renews its own size."""
 SEARCHED_MAX = 256
 WAITING_BYTES_MAX = 32 * MIB

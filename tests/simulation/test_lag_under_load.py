@@ -92,16 +92,3 @@ def test_consumers_do_without_a_substitute_that_their_manager_cannot_hear():
     world.run_until(24)
     assert all(call.status == "ok" and call.took_s < 3 for call in receives if 14 < call.began_s < 21)
     assert goodput(receives, 18, 24) > 0.5 * PER_S
-
-
-def test_below_the_capacity_it_also_copies_from_the_other_shadow():
-    world = LoadedWorld(Capacities(link=RATE))
-    world.produce("a", [0], SIZE, 0.6 * PER_S, 20)
-    world.run_until(10)
-    world.nodes["nb"].pause()
-    world.run_until(15)
-    world.nodes["nb"].resume()
-    world.run_until(16.5)
-    core = world.managers["ma"].core
-    assert not core.env.lacks_bandwidth
-    assert core.ownership.leader(world.shards[0]).replication.followers["nb"].source[0] == "nc"

@@ -227,10 +227,12 @@ def test_receives_get_fewer_huge_messages_over_a_congested_link_and_do_not_time_
     assert goodput(receives, 4, 22) > 2
 
 
-@pytest.mark.parametrize(("link", "source"), [(5e6, "nb"), (1e9, "na")], ids=["saturated", "free"])
-def test_a_replica_catches_up_over_a_link_that_the_owner_does_not_fill(link, source):
-    world = LoadedWorld(Capacities(link=link))
-    world.produce("a", [0], 250_000, 40, 5)
+@pytest.mark.parametrize(
+    ("size", "source"), [(250_000, "nb"), (50_000, "nb"), (100, "na")], ids=["full", "used", "idle"]
+)
+def test_a_replica_catches_up_over_a_link_that_the_owner_does_not_fill(size, source):
+    world = LoadedWorld(Capacities(link=5e6))
+    world.produce("a", [0], size, 40, 5)
     world.run_until(4)
     replication = world.managers["ma"].core.ownership.leader(world.shards[0]).replication
     replication._copy_from_another(replication.followers["nc"])
@@ -493,3 +495,27 @@ def test_the_full_link_is_named_although_a_lagging_replicas_link_is_idle(cpu):
     env = world.managers["ma"].core.env
     env.cpu, env.links.nodes["nb"].round_trip = cpu, SimpleNamespace(queued_ms=15)
     assert str(bottleneck_of(env, "ma", env.links.nodes)) == "the link from ma to nb"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("region", "ab")
+@pytest.mark.parametrize(("size", "per_s"), [(30_000, 100), (100_000, 20), (200_000, 5)])
+def test_a_queue_well_within_its_share_does_not_wait_for_huge_messages(region, size, per_s):
+    world = LoadedWorld(Capacities(link=12e6), seed=1)
+    modest = world.produce(region, [0], size, per_s, 16)
+    world.run_until(4)
+    normal_s, calm = percentile(modest[2 * per_s : -2], 0.5), len(modest)
+    flood = world.produce(region, [1], 1_000_000, 24, 16)
+    world.run_until(17)
+    assert percentile(modest[calm:], 0.99) < 3 * normal_s
+    assert 1_000_000 * goodput(flood, 8, 16) + size * per_s > 0.9 * 12e6
+
+
+def test_bundles_are_small_only_while_they_wait_for_a_slow_link():
+    world = LoadedWorld(Capacities(link=1e6))
+    world.produce("a", [0], 4_000, 500, 3)
+    flow = world.managers["ma"].core.router.flow
+    world.run_until(2)
+    assert 2_000 < flow.bundle_bytes_max(world.shards[0]) < 8_000
+    world.run_until(9)
+    assert flow.bundle_bytes_max(world.shards[0]) > 1e6

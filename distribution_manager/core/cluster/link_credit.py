@@ -21,7 +21,9 @@ from shadowq.protocol.node_messages import Pong
 
 PIECE_BYTES = 128 * KIB
 """Entries in one shard's turn, and at least between two pings. An entry is never split."""
-QUIET_PIECE_SHARE = 1 / 4
+LARGEST_KEPT = 0.95
+"""Of the largest piece's size, with each smaller one."""
+QUIET_BYTES_MIN, QUIET_PIECE_SHARE = 32 * KIB, 0.6
 """See ``quiet_bytes``."""
 PINGS_PER_WINDOW_MAX = 16
 """Each costs a frame in both directions."""
@@ -86,7 +88,9 @@ class LinkCredit:
         self.congested_until_ms = self.thin_until_ms = self.behind_until_ms = 0
         self.lag = NodeLag()
         self._window_bytes = self._limit_bytes = CREDIT_BYTES_FIRST
-        self._piece_bytes = self.carried_bytes = 0
+        self._piece_bytes = self.carried_bytes = self._turn_bytes = 0
+        self._largest_bytes: float = PIECE_BYTES
+        """Of the recent pieces."""
         self._pings: deque[_OpenPing] = deque()
         self._base_ms = inf
         self.return_wait = ReturnWait()
@@ -105,8 +109,8 @@ class LinkCredit:
 
     @property
     def quiet_bytes(self) -> float:
-        """A shard with no more outstanding is quiet."""
-        return QUIET_PIECE_SHARE * max(PIECE_BYTES, self._piece_bytes)
+        """A shard with no more outstanding is quiet. That is more beside huge entries, whose turns are long."""
+        return QUIET_BYTES_MIN + QUIET_PIECE_SHARE * (self._largest_bytes - PIECE_BYTES)
 
     @property
     def behind_bytes(self) -> float:
@@ -173,6 +177,7 @@ class LinkCredit:
         took_ms, new_bytes = max(1, now_ms - ping.sent_ms), ping.sent_bytes - self._arrived_bytes
         if new_bytes >= PIECE_BYTES:
             self._piece_bytes = new_bytes
+            self._largest_bytes = max(new_bytes, LARGEST_KEPT * self._largest_bytes)
         self._base_ms = took_ms if ping.measures_base else min(self._base_ms, took_ms)
         # most of the oldest piece may have arrived before this ping left
         self.carried_bytes = int((ping.in_flight_bytes - self._piece_bytes) * self._base_ms / took_ms)
@@ -195,6 +200,16 @@ class LinkCredit:
         self.unchecked_bytes = min(limit_bytes, self._pinged_bytes + self._bytes_between_pings)
 
     def turns(self) -> Iterator[ShardKey]:
-        """The shards that may send a piece now. One that has more joins ``waiting`` again."""
+        """The shards that may send a piece now. One that has more joins ``waiting`` again.
+
+        It keeps its turn for as many bytes as the largest piece has, or huge entries would take most of the link.
+        """
         while self.waiting and self.is_left:
-            yield self.waiting.popitem(last=False)[0]
+            shard, before_bytes = self.waiting.popitem(last=False)[0], self.sent_bytes
+            yield shard
+            size_bytes = self.sent_bytes - before_bytes
+            self._turn_bytes += size_bytes
+            if size_bytes and shard in self.waiting and self._turn_bytes + size_bytes <= self._largest_bytes:
+                self.waiting.move_to_end(shard, last=False)
+            else:
+                self._turn_bytes = 0

@@ -11,10 +11,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable
 from itertools import takewhile
+from math import inf
 
 from distribution_manager.core.cluster.manager_messages import Origin, Verdict
 from distribution_manager.core.environment import Environment
-from distribution_manager.core.overload.bottleneck import answer_wait_ms, bottleneck_of
+from distribution_manager.core.overload.bottleneck import BUSY_SHARE, answer_wait_ms, bottleneck_of
 from distribution_manager.core.overload.congestion_window import BURST_MS, LARGE_BYTES, LONG_BURST_MS
 from distribution_manager.core.overload.fair_queue import BACKGROUND, RECEIVES, SENDS, FairQueue, FlowId, Waiter
 from distribution_manager.core.overload.load_shedding import LoadShedding
@@ -27,11 +28,12 @@ from shadowq.protocol.commands import Receive, Refusal, Refused, Send, ShardKey
 from shadowq.protocol.limits import KIB
 from shadowq.protocol.saturation import LINK, Bottleneck
 
-RESERVE_BYTES, RESERVE_SHARE = 16 * KIB, 1 / 2
+RESERVE_BYTES, RESERVE_SHARE = 16 * KIB, 3 / 4
 """Beyond a full window, for the flows that have nothing waiting. Larger calls have a reserve of their own: this share
 of the waiting calls' mean size."""
 SECOND_QUEUE_MARGIN = 1.4
 """Calls that have waited for the CPU would be refused late. So they may wait longer, and new ones are refused."""
+BUNDLES_PER_WINDOW = 16
 LARGE_RESULT_BYTES = 2 * KIB
 HARMLESS_MS = 120
 """Without quiet clients, operations that take no longer, with their wait, are no reason to hold others back.
@@ -148,6 +150,13 @@ class FlowControl:
         if not (has_two or is_nearby):
             self._known[shard] = self._paths[key]
         return self._paths[key]
+
+    def bundle_bytes_max(self, shard: ShardKey) -> float:
+        """An operation cannot be paced. On a slow link, a large one overflows the router's buffer."""
+        path = self._known.get(shard)
+        if path is None or not path.queue.flows or path.bottleneck.resource != LINK or self._env.cpu >= BUSY_SHARE:
+            return inf
+        return path.window.size / BUNDLES_PER_WINDOW
 
     def reroute(self, shard: ShardKey) -> None:
         """The shard's owner, replicas or settings may have changed."""

@@ -14,7 +14,7 @@ from distribution_manager.core.shard import replication_and_commit
 from distribution_manager.core.shard.replication_and_commit import Replication
 from shadowq.protocol.commands import Content, Receive, Send, ShardKey
 from shadowq.protocol.limits import MIB
-from shadowq.protocol.node_messages import Answered, Append, Learn, Ping, encode_frame
+from shadowq.protocol.node_messages import Answered, Append, Learn, Load, Ping, Pong, encode_frame
 from tests.cluster.crowded_world import CrowdedWorld
 from tests.cluster.loop import MS
 
@@ -161,3 +161,20 @@ def test_only_a_fast_disk_may_have_much_unwritten(mib_per_s: int, unwritten_mib:
         credit.pinged(now_ms, is_heartbeat=False)
         credit.answered(Mock(clock_ms=0, sent_at=now_ms, unwritten_bytes=unwritten_mib * MIB), now_ms + 1, 0)
     assert credit.is_left == has_credit
+
+
+def test_shards_get_equal_bytes_whatever_the_size_of_their_entries():
+    credit, sizes = link_credit.LinkCredit(), {"huge": 1_000_000, "large": 140_000}
+    sent = dict.fromkeys(sizes, 0)
+    credit.waiting.update(dict.fromkeys(sizes))
+    for now_ms in range(300):
+        pings = 0
+        for shard in credit.turns():
+            credit.sent_bytes += sizes[shard]
+            sent[shard] += sizes[shard]
+            credit.waiting[shard] = None
+            credit.pinged(now_ms, is_heartbeat=False)
+            pings += 1
+        for _ in range(pings):
+            credit.answered(Pong(now_ms, now_ms, Load()), now_ms + 1, 0)
+    assert 0.6 < sent["large"] / sent["huge"] < 1.1
