@@ -82,7 +82,7 @@ class Copies:
     def learn(self, link: LinkId, message: Learn, replica: Replica) -> None:
         """The owner wants the replica to copy what it lacks."""
         running = self.requests.get(message.shard)
-        if running is None:
+        if running is None or (message.switches and message.source != running.source and not replica.installing):
             self._started += 1
             # the last committed entry is copied again: a difference shows that the source has another history
             after_seq = max(replica.committed.seq - 1, 0)

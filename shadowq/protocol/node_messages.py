@@ -210,6 +210,8 @@ class Learn(Value, frozen=True, tag=8):
     token: Token
     source: str
     """The address of another node, ``host:port``."""
+    switches: bool = False
+    """Give up a running copy from another source. Releases before 0.4 ignore it."""
 
 
 class Inspect(Value, frozen=True, tag=9):

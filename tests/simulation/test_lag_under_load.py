@@ -92,3 +92,21 @@ def test_consumers_do_without_a_substitute_that_their_manager_cannot_hear():
     world.run_until(24)
     assert all(call.status == "ok" and call.took_s < 3 for call in receives if 14 < call.began_s < 21)
     assert goodput(receives, 18, 24) > 0.5 * PER_S
+
+
+class ThinBetweenShadows(LoadedWorld):
+    def answer_copy(self, source, *arguments):
+        self.capacities = Capacities(link=RATE if source.region == "a" else RATE / 6)
+        super().answer_copy(source, *arguments)
+        self.capacities = Capacities(link=RATE)
+
+
+def test_a_copy_leaves_a_shadow_whose_link_is_too_thin():
+    world = ThinBetweenShadows(Capacities(link=RATE), seed=2, log_retained_bytes=1 << 29)
+    world.produce("a", [0], SIZE, 0.3 * PER_S, 40)
+    world.run_until(5)
+    world.nodes["nb"].crash()
+    world.run_until(15)
+    world.nodes["nb"].start()
+    world.run_until(40)
+    assert lag_s(world) < 0.1

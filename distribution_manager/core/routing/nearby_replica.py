@@ -16,6 +16,8 @@ from shadowq.protocol.commands import ChangeVisibility, Delete, Receive, Report,
 AVOIDED_MS = 2_000
 """A node that has not delivered in time gets no receives for so long."""
 SUBSTITUTE_KEPT_MS = 10_000
+UNFIT_DELAY_MS, UNFIT_MS = 1_500, 10_000
+"""A substitute whose link takes that long is too thin for the bodies, and is not used for this long."""
 DELIVERY_MS_MIN, DELIVERY_MS_MAX, DELIVERY_BYTES_PER_MS = 50, 1_000, 128
 CATCH_UP_BYTES_PER_MS, HEARD_MS = 2_048, 500
 _DELEGATED = (Send, Receive, Delete, ChangeVisibility, Report)
@@ -27,6 +29,7 @@ class NearbyReplicas:
         self._avoided_until_ms: dict[str, int] = {}
         self._substitutes: dict[ShardKey, tuple[str, int]] = {}
         """Each with the time of the owner's advice."""
+        self._unfit_until_ms: dict[str, int] = {}
 
     def choose(self, request: Request) -> str:
         """The node, for a request whose way is chosen; "" if only the owner is to answer."""
@@ -51,16 +54,24 @@ class NearbyReplicas:
     def substitute(self, shard: ShardKey) -> str:
         """Empty if there is none, or it is unfit."""
         node, _ = self._substitutes.get(shard, ("", 0))
-        is_well = self._env.linked(node) and self._env.links.node_probes[node].impairment is None
-        return node if is_well and not self._is_avoided(node) else ""
+        if not self._env.linked(node):
+            return ""
+        probe, now_ms = self._env.links.node_probes[node], self._env.now.monotonic_ms
+        if probe.peak_ms >= UNFIT_DELAY_MS:
+            self._unfit_until_ms[node] = now_ms + UNFIT_MS
+        return node if probe.impairment is None and now_ms >= self._unfit_until_ms.get(node, 0) else ""
 
     def _is_avoided(self, node: str) -> bool:
         return self._env.now.monotonic_ms < self._avoided_until_ms.get(node, 0)
 
-    def avoid(self, node: str) -> None:
-        self._avoided_until_ms[node] = self._env.now.monotonic_ms + AVOIDED_MS
+    def missed(self, node: str) -> None:
+        """A substitute is judged by its link instead: one short visibility timeout must not end it for all queues."""
+        link = self._env.links.nodes.get(node)
+        if link is None or link.region == self._env.region:
+            self._avoided_until_ms[node] = self._env.now.monotonic_ms + AVOIDED_MS
 
     def advised(self, shard: ShardKey, substitute: str) -> None:
+        """A substitute stays while a node is avoided, or the bodies would come from the owner meanwhile."""
         if substitute:
             self._substitutes[shard] = substitute, self._env.now.monotonic_ms
         elif shard in self._substitutes and not any(map(self._is_avoided, self._avoided_until_ms)):
@@ -88,7 +99,8 @@ def catch_up_ms(env: Environment, request: Request, reply: Reply) -> int:
     That is for a huge result, and for one that waits behind others on a substitute's link.
     """
     link, limit_ms = env.links.nodes.get(request.nearby), reply.result_bytes // CATCH_UP_BYTES_PER_MS
-    if link is not None and link.region != env.region:
-        limit_ms += DELIVERY_MS_MAX
+    usable_share = 1 / 4
+    if link is not None and link.region != env.region:  # a repetition would wait on a congested link, too
+        limit_ms, usable_share = limit_ms + DELIVERY_MS_MAX, 3 / 4
     limit_ms = min(limit_ms, (request.expires_ms - env.now.monotonic_ms) // 2)
-    return limit_ms if reply.usable_ms is None else min(limit_ms, reply.usable_ms // 4)
+    return limit_ms if reply.usable_ms is None else min(limit_ms, int(usable_share * reply.usable_ms))

@@ -510,7 +510,7 @@ class Router:
         if now_ms < until_ms and link is not None and now_ms - link.heard_ms < HEARD_MS:
             self._env.later(min(HEARD_MS, until_ms - now_ms), lambda: self._missed(request, until_ms))
         else:
-            self._nearby.avoid(request.nearby)
+            self._nearby.missed(request.nearby)
             request.finish(Verdict.RETRY)
 
     def completed(self, message: Completed) -> None:

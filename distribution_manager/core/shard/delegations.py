@@ -22,7 +22,8 @@ from shadowq.protocol.node_messages import Delegate, Delegated
 LATE_RESULT_BYTES_MIN = 64 * KIB
 LAG_BYTES_MAX = 4 * MIB
 SUBSTITUTED_BYTES_MIN = 1 * KIB
-CONGESTED_MS = 5
+QUEUED_MS_MIN = 5
+"""Pings wait so long on a link that a replica fills."""
 SOON_MS = 50
 """A replica needs no substitute if it will have the entry within this, a round trip, and the result's transfer time."""
 
@@ -81,7 +82,7 @@ def substitute_for(request: Request, env: Environment, replication: Replication)
         return ""
     regions = {node: env.links.nodes[node].region for node in replication.followers if env.linked(node)}
     own = next((node for node, region in regions.items() if region == request.region), "")
-    is_congested = own and (env.lacks_bandwidth or env.links.nodes[own].round_trip.queued_ms >= CONGESTED_MS)
+    is_congested = own and (env.lacks_bandwidth or env.links.nodes[own].round_trip.queued_ms >= QUEUED_MS_MIN)
     if not is_congested or not _is_late(request, own, env, replication):
         return ""
     current = (one.node for one in replication.current_voters() if one.node != own)
@@ -89,11 +90,11 @@ def substitute_for(request: Request, env: Environment, replication: Replication)
 
 
 def _is_late(request: Request, node: str, env: Environment, replication: Replication) -> bool:
-    """Whether the node still waits for the owner's entries. One that copies does so over a shadow's link."""
+    """Whether the node still waits for the owner's entries. One that copies mostly does so over a shadow's link."""
     follower = replication.followers[node]
     if follower.state is not FollowerState.STREAMING:
         return follower.state is FollowerState.PROBING
-    if not request.nearby:  # its manager has just waited for it in vain
+    if not request.nearby:  # its manager avoids the node, or will ignore the advice
         return True
     if request.result_bytes < LATE_RESULT_BYTES_MIN and replication.is_held(node):
         return True

@@ -22,7 +22,7 @@ from distribution_manager.core.cluster.quorum import JointQuorum, quorum
 from distribution_manager.core.cluster.records import ReplicaId
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import LEARN_RETRY_MS, TAKEOVER_RETRY_MS, WINDOW_BYTES_MAX
-from distribution_manager.core.shard.follower_progress import Follower, FollowerState
+from distribution_manager.core.shard.follower_progress import CopyProgress, Follower, FollowerState
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Append, Appended, Fence, Fenced, Gap, Learn, Position, Token
@@ -249,17 +249,22 @@ class Replication:
     def _copy_from_another(self, follower: Follower) -> None:
         """Has the follower copy from the node that holds most. If the last source did not help, another is chosen:
         the follower may be unable to reach the last one. Under load, a shadow that has every commit
-        comes first: its links are probably idle."""
+        comes first: its links are probably idle. If they are too slow, the owner's node takes over."""
         last_source, matched_then = follower.source
         useless = last_source if matched_then == follower.matched else ""
         env = self._env
         self._note_lag(follower, follower.next_seq - 1)
+        progress = follower.next_seq - 1, self.commit_seq, env.now.monotonic_ms
+        copy = follower.copy = follower.copy or CopyProgress(*progress)
+        switches = copy.keeps_losing(*progress) and not (copy.is_direct or env.lacks_bandwidth)
+        copy.is_direct |= switches
 
         def rank(other: Follower) -> tuple[bool, bool, int, float]:
             link = env.links.nodes.get(other.node)
             is_elsewhere = link is not None and link.region != env.region
             spares_link = env.uses_links and is_elsewhere and other.matched >= self.commit_seq
-            return other.node != useless, spares_link, other.matched, -env.distance_ms(other.node)
+            is_preferred = not is_elsewhere if copy.is_direct else spares_link
+            return switches or other.node != useless, is_preferred, other.matched, -env.distance_ms(other.node)
 
         others = (other for other in self.followers.values() if other is not follower and self._can_be_source(other))
         source = max(others, key=rank, default=None)
@@ -267,7 +272,7 @@ class Replication:
         address = source and self._env.address(source.node)
         if address and source is not None:
             self.send_commit(source.node)  # a node gives other nodes only entries that it knows to be committed
-            self._env.send(follower.node, Learn(self.shard, self.token, address))
+            self._env.send(follower.node, Learn(self.shard, self.token, address, switches))
 
     def _note_lag(self, follower: Follower, held_seq: int) -> None:
         progress = Progress(held_seq, self.commit_seq, self.entry_bytes)

@@ -24,3 +24,18 @@ def test_a_light_shard_wins_no_room_for_a_node_that_is_too_slow():
 
 def test_many_shards_with_few_entries_count_together():
     assert roomy_s(*[(1.05 + number / 1000, 1, 1000) for number in range(100)]) >= 90
+
+
+def test_a_lag_that_only_swings_does_not_keep_its_room():
+    lag, seconds = NodeLag(), 0
+    for second in range(200):
+        lag.note("q/0", Progress(100 * second + 15 * (second // 2 % 2), 500 + 100 * second, 1000), 1000 * second)
+        seconds += 1000 * second < lag.trails_until_ms
+    assert 20 <= seconds <= 60
+
+
+def test_a_moment_is_no_lag():
+    lag = NodeLag()
+    for seq in range(100):
+        lag.note("q/0", Progress(seq, seq + 50, 1000), 60_000 + seq)
+    assert not lag.lasts_until_ms
