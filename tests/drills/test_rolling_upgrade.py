@@ -131,8 +131,9 @@ def test_up_back_and_up_again_under_load(former: Release, tmp_path: Path, databa
             for name in others:
                 cluster.run(name, new=True)
             admin = cluster.local.admin
-            with pytest.raises(ClusterError, match=f"{first} still runs release {former.reported}"):
-                admin.finish_upgrade()
+            if former.cluster_version < NEWEST:
+                with pytest.raises(ClusterError, match=f"{first} still runs release {former.reported}"):
+                    admin.finish_upgrade()
             cluster.run(first, new=True)
             state = {
                 "version": former.cluster_version,

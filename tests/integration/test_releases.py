@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from shadowq.protocol.versions import NEWEST
 from tests.releases import REPOSITORY, HistoryError, Release, load_releases, python_of, unpack
 
 needs_history = pytest.mark.skipif(
@@ -17,11 +18,9 @@ needs_history = pytest.mark.skipif(
 
 
 def older_ones_long(releases: list[Release]) -> list[object]:
-    """Parameters of a test. CI runs it only with the last release."""
-    return [
-        pytest.param(release, id=release.version, marks=() if release == releases[-1] else pytest.mark.long)
-        for release in releases
-    ]
+    """Parameters of a test. CI runs it with the last release, and with the last one of an older cluster version."""
+    in_ci = releases[-1:] + [release for release in releases if release.cluster_version < NEWEST][-1:]
+    return [pytest.param(one, id=one.version, marks=() if one in in_ci else pytest.mark.long) for one in releases]
 
 
 def shadowq(tree: Path, *arguments: str) -> str:

@@ -49,6 +49,7 @@ COMMANDS_WITH_JSON = (
     *("keys list", "upgrade", "operators add me --role read", "operators list", "shards orders", "policy orders"),
     *("messages send orders body", "messages list orders", "top --once", "drain r-three --undo"),
     *("rebalance --dry-run", "restored", "usage", "why orders", "doctor", "promote orders --to r-two"),
+    *("scrub", "encryption"),
 )
 _VARYING_KEY = re.compile(rf"{'|'.join(REGIONS)}|[0-9a-f]{{16}}|^[0-9]|^orders$|\.fifo$")
 
@@ -175,6 +176,11 @@ def _keys(at: str, value: Any, *, types: bool = True) -> Iterator[str]:
         yield f"{at}: {'number' if type(value) in (int, float) else type(value).__name__}"
 
 
+def initialization() -> Iterator[str]:
+    printed = shadowq("init live a=10.0.0.1 b=10.0.0.2 c=10.0.0.3 --no-dns-check --json", on_cluster=False)
+    yield from _json("shadowq init", printed)
+
+
 # --- with a cluster
 
 
@@ -183,14 +189,14 @@ def in_another_process(*arguments: str) -> None:
     subprocess.run(command, stdout=subprocess.DEVNULL, check=True)
 
 
-def shadowq(command: str) -> str:
+def shadowq(command: str, *, on_cluster: bool = True) -> str:
     """What it prints."""
     with (
         contextlib.redirect_stdout(io.StringIO()) as printed,
         contextlib.redirect_stderr(io.StringIO()),
         contextlib.suppress(SystemExit),
     ):
-        module(PROGRAMS["shadowq"]).main([*command.split(), "--data", str(DATA)])
+        module(PROGRAMS["shadowq"]).main(command.split() + ["--data", str(DATA)] * on_cluster)
     return printed.getvalue()
 
 
@@ -274,4 +280,5 @@ if __name__ == "__main__":
     for variable in [name for name in os.environ if name.startswith("SHADOWQ_")]:
         del os.environ[variable]
     os.environ["XDG_CONFIG_HOME"] = str(Path("config").resolve())
-    print("\n".join(line.rstrip() for line in [*options(), *python_api(), *protocol(), *variables(), *running()]))
+    lines = [*options(), *python_api(), *protocol(), *variables(), *running(), *initialization()]
+    print("\n".join(line.rstrip() for line in lines))

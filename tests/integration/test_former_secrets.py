@@ -1,0 +1,56 @@
+"""This code opens the encrypted stores of each release, and keeps what that release's ``shadowq init`` has written."""
+
+from __future__ import annotations
+
+import subprocess
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from shadowq.protocol.versions import ENCRYPTION
+from shadowq_tools.cli import main
+from shadowq_tools.drills.workload import make_client
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from tests.drills.test_rolling_upgrade import MixedCommands
+from tests.integration.test_releases import needs_history
+from tests.integration.test_upgrade import bodies, receive
+from tests.releases import python_of, unpack, with_commits
+
+RELEASES = [one for one in with_commits() if one.cluster_version >= ENCRYPTION]
+pytestmark = [pytest.mark.slow, needs_history, pytest.mark.parametrize("former", RELEASES, ids=lambda one: one.version)]
+
+
+class EncryptingCommands(MixedCommands):
+    def node(self, state, member, data_dir):
+        return [*super().node(state, member, data_dir), f"--encryption-key-file={data_dir.parent / 'key'}"]
+
+
+def contents(folder: Path) -> dict[Path, bytes]:
+    return {file: file.read_bytes() for file in folder.rglob("*") if file.is_file()}
+
+
+@pytest.mark.cluster
+def test_an_encrypted_store_opens(former, tmp_path):
+    (tmp_path / "key").write_text("5f" * 32)
+    commands, sent = EncryptingCommands(former, tmp_path / "tree", None), ["SECRET", "SECRET" * 30_000]
+    cluster = LocalCluster(tmp_path / "data", regions=["here"], port=0, commands=commands)
+    with cluster, closing(make_client(cluster.endpoints["here"])) as sqs:
+        url = sqs.create_queue(QueueName="orders")["QueueUrl"]
+        for body in sent:
+            sqs.send_message(QueueUrl=url, MessageBody=body)
+    assert {b"SECRET" in data for data in contents(cluster.data_dir / "node-here").values()} == {False}
+    commands.all_new = True
+    with cluster, closing(make_client(cluster.endpoints["here"])) as sqs:
+        assert bodies(receive(sqs, url)) == sent
+
+
+def test_init_keeps_the_hosts_secrets_and_certificates(former, tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
+    unpack(former.commit, tree := tmp_path / "tree")
+    init, hosts = ["init", str(live := tmp_path / "live")], ["a=10.0.0.1", "b=10.0.0.2", "c=10.0.0.3"]
+    subprocess.run([*python_of(tree), "-m", "distribution_manager", *init, *hosts, "--no-dns-check"], check=True)
+    kept = {file: data for file, data in contents(live).items() if file.suffix in {"", ".key", ".crt"}}
+    assert {"secret", "ca.key", "host.crt"} <= {file.name for file in kept}
+    assert main([*init, "--no-dns-check"]) == 0
+    assert kept.items() <= contents(live).items()
