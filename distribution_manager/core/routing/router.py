@@ -101,8 +101,11 @@ class _ForwardedRequest(Request, kw_only=True):
     connection: ReplyTo
     number: int
     router: Router
+    came_repeated: bool
 
     def finish(self, verdict: Verdict, result: Result | None = None, summary: Summary | None = None) -> None:
+        if self.repeated and not self.came_repeated and verdict in _ASK_AGAIN:
+            verdict = Verdict.RETRY  # we have relayed it to an owner, so its manager must not refuse it any more
         self.router.reply(self, verdict, result, summary)
 
 
@@ -334,6 +337,7 @@ class Router:
             nearby=message.nearby,
             connection=connection,
             number=message.request,
+            came_repeated=message.repeated,
             router=self,
         )
         self._passing[connection, message.request] = request

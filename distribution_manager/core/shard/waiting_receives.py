@@ -14,9 +14,9 @@ from heapq import heappop, heappush
 from math import inf
 
 from distribution_manager.core.cluster.manager_messages import Verdict
-from distribution_manager.core.limits import ENTRY_PACE_MS, METERED_BACKLOG_BYTES
+from distribution_manager.core.limits import ADMISSION_WAIT_MS, ENTRY_PACE_MS, METERED_BACKLOG_BYTES
 from distribution_manager.core.routing.request import Request
-from shadowq.protocol.commands import Command, Receive, Send, Summary
+from shadowq.protocol.commands import Command, Receive, Refusal, Refused, Send, Summary
 from shadowq.protocol.limits import KIB
 
 STARVED_MS = 1_000
@@ -133,22 +133,22 @@ class WaitingReceives:
     def take_starved(self, monotonic_ms: int) -> list[Request]:
         """Returns long overdue receives, for the log to answer. Call it after ``give_up``.
 
-        A queue never looks empty if messages come back, or become due, as quickly as they are taken.
+        A queue never looks empty if messages come back, or become due, as quickly as they are taken. If more
+        receives compete for those than the log can answer in time, the rest are throttled.
         """
         summary, size_bytes = self.summary, 0.0
         if not self._overdue or summary is None or summary.seq <= self._starved_after_seq:
             return []
         starved: list[Request] = []
-        for number in filter(self.parked.__contains__, self._overdue[:STARVED_RECEIVES_MAX]):
+        for number in filter(self.parked.__contains__, self._overdue):
             request, seq = self.parked[number]
-            if (
-                size_bytes >= STARVED_BYTES_MAX
-                or monotonic_ms < request.wait_until_ms + STARVED_MS
-                or summary.seq <= seq
-            ):
+            fits = size_bytes < STARVED_BYTES_MAX and len(starved) < STARVED_RECEIVES_MAX
+            if summary.seq <= seq or monotonic_ms < request.wait_until_ms + (STARVED_MS if fits else ADMISSION_WAIT_MS):
                 break
             del self.parked[number]
-            if not request.finished:
+            if not fits:
+                request.finish(Verdict.DONE, Refused(Refusal.WAITING_FULL))
+            elif not request.finished:
                 size_bytes += summary.held_bytes * min(1, -ready_change(request.command) / max(1, summary.held))
                 self._starved_after_seq = self._last_seq
                 starved.append(request)
