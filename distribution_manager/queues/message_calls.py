@@ -219,27 +219,26 @@ class MessageCalls(QueueFinder):
         return sent_messages(session, counter, len(command.messages), result, queue.home, fifo=queue.fifo)
 
     async def _send_by_group(self, queue: QueueMetadata, command: Send, principal: Principal) -> SendOutcomes:
-        """If one of several shards refuses, its messages fail alone."""
+        """The messages of a shard that refuses fail alone. If nothing is stored, the call fails, so SDKs retry it."""
         parts = places_by_shard(queue, (content.group_id for content in command.messages))
         outcomes: dict[int, SendOutcome] = {}
+        refusals: list[RejectedError] = []
 
         async def send(shard: ShardKey, places: list[int]) -> None:
             part = replace(command, messages=[command.messages[place] for place in places])
             try:
                 session, counter, result = await self.execute(queue, shard, part, principal)
-            except OverloadedError:
-                outcomes.update(dict.fromkeys(places, RefusalReason.OVERLOADED))
-                if list(outcomes.values()).count(RefusalReason.OVERLOADED) == len(command.messages):
-                    raise
-            except OperationRefusedError as error:
-                if len(parts) == 1:
-                    raise
-                outcomes.update(dict.fromkeys(places, error.reason))
+            except (OverloadedError, OperationRefusedError) as error:
+                reason = error.reason if isinstance(error, OperationRefusedError) else RefusalReason.OVERLOADED
+                outcomes.update(dict.fromkeys(places, reason))
+                refusals.append(error.with_traceback(None))
             else:
                 sent = sent_messages(session, counter, len(places), result, shard, fifo=True)
                 outcomes.update(zip(places, sent, strict=True))
 
         await together(send(*part) for part in parts.items())
+        if refusals and all(isinstance(one, RefusalReason) for one in outcomes.values()):
+            raise refusals.pop()
         return [outcomes[place] for place in sorted(outcomes)]
 
     def receive(
