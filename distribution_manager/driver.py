@@ -36,7 +36,7 @@ from distribution_manager.event_log import log_event
 from distribution_manager.later import Later
 from distribution_manager.links.interface import LinkEvents, Links
 from shadowq.now import Now
-from shadowq.protocol.commands import FIRST_ATTEMPT, Command, Receive, Result, Send, ShardKey, Summary
+from shadowq.protocol.commands import Command, Receive, Result, ShardKey, Summary
 from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
 from shadowq.protocol.ids import SESSION_BITS
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
@@ -82,8 +82,8 @@ class Answer(msgspec.Struct, frozen=True, gc=False):
     verdict: Verdict
     result: Result | None
     summary: Summary | None
-    overload: tuple[Bottleneck, bool] | None = None
-    """Why it was refused, and whether a lookup has shown that no earlier attempt is stored."""
+    overload: Bottleneck | None = None
+    """Why this manager has refused it."""
 
 
 ORIGIN: ContextVar[Origin] = ContextVar("origin", default=NO_ORIGIN)
@@ -485,10 +485,7 @@ class ManagerDriver:
     def _answered(
         self, later: Later[Answer], request: Request, verdict: Verdict, result: Result | None, summary: Summary | None
     ) -> None:
-        overload = None
-        if request.bottleneck is not None:
-            overload = request.bottleneck, isinstance(request.command, Send) and request.command.attempt > FIRST_ATTEMPT
-        answer = Answer(request.shard, request.session, request.counter, verdict, result, summary, overload)
+        answer = Answer(request.shard, request.session, request.counter, verdict, result, summary, request.bottleneck)
         self._answers.append((later, answer, request))
         if self._pause is not None:
             self._end_pause()

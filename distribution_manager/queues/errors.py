@@ -39,15 +39,18 @@ class NoQuorumError(QueueUnavailableError):
 
 
 class OverloadedError(QueueUnavailableError):
-    """This attempt was not executed. ``is_certain``: nor was an earlier attempt of its call."""
+    """This manager has not executed the request. ``is_certain``: it has refused all earlier attempts of the call, too.
+
+    A load balancer may have sent a copy of the request elsewhere, so the text never says that nothing is stored.
+    """
 
     def __init__(self, bottleneck: Bottleneck, is_certain: bool = False) -> None:
         self.bottleneck = bottleneck
         self.is_certain = is_certain
 
     def __str__(self) -> str:
-        doubt = "" if self.is_certain else ", but an earlier attempt may have been"
-        return f"Overloaded: {self.bottleneck} is saturated. The request was not executed{doubt}. Retry with backoff."
+        doubt = "" if self.is_certain else ", but an earlier attempt may have been executed"
+        return f"Overloaded: {self.bottleneck} is saturated. This request was refused{doubt}. Retry with backoff."
 
 
 class ShardNotNamedError(RejectedError):

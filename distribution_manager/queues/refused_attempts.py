@@ -2,6 +2,7 @@
 
 Invariant: a retry counts as new only if this manager has refused every attempt before it, and every retry
 of its call that has begun here. First attempts are tracked only once they are refused.
+A lookup in the log proves less: a retry that is still on its way could be stored after it.
 """
 
 from __future__ import annotations
@@ -40,16 +41,16 @@ class RefusedAttempts:
     def refuse(self, error: OverloadedError, headers: Mapping[str, str], access_key_id: str) -> OverloadedError:
         """Returns the error for this call. The calls of a bundle share the given one."""
         _, attempt = invocation_of(headers, access_key_id, "")
-        (is_certain,) = self.refuse_all([(access_key_id, _id_of(headers), attempt)], are_new=error.is_certain)
+        (is_certain,) = self.refuse_all([(access_key_id, _id_of(headers), attempt)])
         return OverloadedError(error.bottleneck, is_certain)
 
-    def refuse_all(self, attempts: Iterable[tuple[str, bytes, int]], *, are_new: bool = False) -> list[bool]:
+    def refuse_all(self, attempts: Iterable[tuple[str, bytes, int]]) -> list[bool]:
         """For each (access key id, invocation id, attempt): whether no earlier attempt can have been executed."""
         certain, newer, older = [], self._newer, self._older
         for access_key_id, invocation_id, attempt in attempts:
             call = hash((access_key_id, invocation_id))
             known = newer.get(call) or older.get(call, _UNKNOWN)
-            certain.append(is_new := are_new or attempt == FIRST_ATTEMPT or _follows_refusal(known, attempt))
+            certain.append(is_new := attempt == FIRST_ATTEMPT or _follows_refusal(known, attempt))
             if invocation_id and is_new and attempt >= FIRST_ATTEMPT:
                 newer[call] = _FIRST_REFUSED if known is _UNKNOWN and attempt == FIRST_ATTEMPT else (attempt, known[1])
         self._forget()

@@ -86,7 +86,7 @@ class ShardCalls:
             self._raise_failure(answer.verdict, queue, answer.shard)
         if type(answer.result) is Refused:
             if answer.overload is not None:
-                raise OverloadedError(*answer.overload)
+                raise OverloadedError(answer.overload)
             raise refusal_error(answer.result.refusal, queue.name)
         return answer.result
 

@@ -58,7 +58,7 @@ class NodeCheckup(PeerCheckup, ProcessCheckup):
 
 
 class RefusedClient(TypedDict):
-    """Requests that got status 403 in the last minute. Refusals for overload have the ``code`` "Overloaded"."""
+    """Requests that were denied or throttled in the last minute. Those for overload have the ``code`` "Overloaded"."""
 
     client: str
     code: str

@@ -55,7 +55,7 @@ class _BatchAnswer(msgspec.Struct, rename="pascal"):
 
 def count_answer(peak: Peak, status: int, body: bytes) -> bool:
     """Returns whether the whole batch was acknowledged. Raises DECODING_ERRORS, and then has counted nothing."""
-    if status == HTTPStatus.FORBIDDEN and THROTTLED.encode() in body:
+    if status != HTTPStatus.OK and THROTTLED.encode() in body:
         peak.refused += BATCH_MESSAGES
         return False
     acknowledged = len(msgspec.json.decode(body, type=_BatchAnswer).successful) if status == HTTPStatus.OK else 0

@@ -357,10 +357,10 @@ class _Receiver(_Worker):
 
 
 def classify(error: Exception) -> tuple[CallOutcome, str, int]:
-    """Outcome, text and retries of a failed call. Only a refusal (HTTP 4xx) proves that it was not applied."""
+    """Outcome, text and retries of a failed call. Only HTTP 4xx or throttling proves that it was not applied."""
     if isinstance(error, ClientError):
         metadata = error.response.get("ResponseMetadata", {})
-        refused = 400 <= metadata.get("HTTPStatusCode", 500) < 500
+        refused = 400 <= metadata.get("HTTPStatusCode", 500) < 500 or f"({THROTTLED})" in str(error)
         return "failed" if refused else "unknown", str(error), int(metadata.get("RetryAttempts", 0))
     return "unknown", f"{type(error).__name__}: {error}", 0
 

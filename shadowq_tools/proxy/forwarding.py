@@ -30,6 +30,7 @@ from shadowq.client.retry_policy import (
 from shadowq.telemetry.logs import printable
 from shadowq_tools.proxy.connections import PIECE_BYTES, Connections, Request
 from shadowq_tools.proxy.memory_budget import Share
+from shadowq_tools.proxy.refusals import Refusals
 from shadowq_tools.proxy.sqs import Answer
 
 REASON_BYTES_MAX: Final = 200
@@ -49,6 +50,7 @@ class Forwarder:
         self._connections = connections
         self._prober = Prober(len(endpoints), self._probe)
         self._failover = self._prober.failover
+        self._refusals = Refusals()
         self._was_ready: set[int] = set()
         self._logged_down: set[int] = set()
         self._logged_choice = 0
@@ -81,7 +83,7 @@ class Forwarder:
                     self._failover.throttled(attempt.index, time.monotonic())
                 if (cause := proxied_cause(answer.status, retry_after, closes=answer.closes)) is None:
                     retries.succeeded(time.monotonic())
-                    return answer
+                    return self._refusals.checked(request.fields, answer, was_repeated=bool(problems))
                 problem = f"HTTP status {answer.status}"
                 refusal = answer if answer.status == 503 or not idempotent else None
             except AttemptError as error:

@@ -138,10 +138,10 @@ class CheckupApi(Handlers):
             return None
 
     async def _refused(self) -> list[RefusedClient]:
-        """The clients that got the most answers 403, or refusals for overload, lately."""
+        """The clients that got the most answers 403, or were throttled most, lately."""
         since_s = time.time() - REFUSALS_WITHIN_S
-        forbidden = (record for record in self._requests.mistakes if record.status == http.HTTPStatus.FORBIDDEN)
-        refused = list(forbidden)
+        mistakes = self._requests.mistakes
+        refused = [one for one in mistakes if one.status == http.HTTPStatus.FORBIDDEN or one.code == "RequestThrottled"]
         async for some in in_slices(self._requests.overloads):
             refused += some
         counts = Counter((record.client, record.counted_code) for record in refused if record.unix_s >= since_s)

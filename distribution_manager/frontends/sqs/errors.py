@@ -15,7 +15,7 @@ from shadowq.text.quoting import ERROR_CHARACTERS_MAX, abridged, excerpt
 
 
 class ErrorKind(NamedTuple):
-    """``sender``: whether the client made a mistake. Then it does not help to repeat the same request."""
+    """``sender``: whether the client is the cause, by a mistake or by calling too often."""
 
     shape: str
     query_code: str
@@ -24,7 +24,7 @@ class ErrorKind(NamedTuple):
 
     @property
     def sender(self) -> bool:
-        return self.http_status < 500
+        return self.http_status < 500 or self is REQUEST_THROTTLED
 
     @property
     def json_type(self) -> str:
@@ -59,7 +59,8 @@ QUEUE_DELETED_RECENTLY = ErrorKind("QueueDeletedRecently", _PREFIX + "QueueDelet
 QUEUE_DOES_NOT_EXIST = ErrorKind("QueueDoesNotExist", _PREFIX + "NonExistentQueue")
 QUEUE_NAME_EXISTS = ErrorKind("QueueNameExists", "QueueAlreadyExists")
 RECEIPT_HANDLE_INVALID = ErrorKind("ReceiptHandleIsInvalid", "ReceiptHandleIsInvalid", 404)
-REQUEST_THROTTLED = ErrorKind("RequestThrottled", "RequestThrottled", 403)
+REQUEST_THROTTLED = ErrorKind("RequestThrottled", "RequestThrottled", 503)
+"""SQS's model has 403, which clients with retry rules of their own take as final. SDKs go by the code."""
 RESOURCE_NOT_FOUND = ErrorKind("ResourceNotFoundException", "ResourceNotFoundException", 404)
 TOO_MANY_BATCH_ENTRIES = ErrorKind("TooManyEntriesInBatchRequest", _PREFIX + "TooManyEntriesInBatchRequest")
 UNSUPPORTED_OPERATION = ErrorKind("UnsupportedOperation", _PREFIX + "UnsupportedOperation")

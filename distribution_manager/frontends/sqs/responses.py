@@ -207,7 +207,7 @@ def error_response(request: HttpRequest | None, error: Exception, record: Reques
     else:
         payload, more = json_codec.encode_error(refusal)
         content_type = json_codec.CONTENT_TYPE
-    if isinstance(error, OverloadedError) and not error.is_certain:
+    if isinstance(error, OverloadedError) or refusal.kind is errors.REQUEST_THROTTLED:
         more["Retry-After"] = "1"
     return HttpResponse(payload, {"Content-Type": content_type, "x-amzn-RequestId": request_id, **more}, record.status)
 

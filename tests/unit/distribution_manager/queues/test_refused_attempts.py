@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from distribution_manager.access.principals import INTERNAL
+from distribution_manager.core.overload import waiting_limits
 from distribution_manager.frontends.calls.callers import Caller, Gate
 from distribution_manager.frontends.calls.errors import CallError
 from distribution_manager.frontends.grpc.submitting import submit
@@ -50,4 +51,16 @@ async def test_a_refusal_is_certain_until_a_retry_is_stored(cluster, monkeypatch
     stored = await attempt(2)
     assert "an earlier attempt" in await refusal(2)
     assert [await attempt(retry) for retry in (2, 3, 1)] == [stored] * 3
+    assert (await cluster.queues.counts(queue)).waiting == 1
+
+
+async def test_a_lookup_makes_no_refusal_certain_since_an_earlier_retry_may_still_arrive(cluster, monkeypatch):
+    queue = await cluster.queues.create_queue("q", {}, {})
+    caller = Caller(Gate(cluster.queues, INTERNAL), "", "")
+    request = pb.SubmitRequest(queue="q", tasks=[pb.NewTask(body="x" * waiting_limits.COUNTED_BYTES_MIN)])
+    with monkeypatch.context() as patch:
+        patch.setattr(waiting_limits, "WAITING_BYTES_MAX", 1)
+        with pytest.raises(CallError, match=r"Overloaded.*an earlier attempt"):
+            await submit(caller, request, {"shadowq-invocation-id": "one", "shadowq-retry": "2"})
+    await submit(caller, request, {"shadowq-invocation-id": "one", "shadowq-retry": "1"})
     assert (await cluster.queues.counts(queue)).waiting == 1

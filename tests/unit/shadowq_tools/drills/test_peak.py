@@ -59,6 +59,7 @@ def test_the_report_says_if_the_peak_was_not_throttled(refused: int) -> None:
     ("status", "body", "counts"),
     [
         (200, b'{"Successful": [{}, {}, {}], "Failed": []}', (3, 0, 7)),
+        (503, b'{"__type": "com.amazonaws.sqs#RequestThrottled"}', (0, 10, 0)),
         (403, b'{"__type": "com.amazonaws.sqs#RequestThrottled"}', (0, 10, 0)),
         (403, b'{"__type": "com.amazonaws.sqs#AccessDenied"}', (0, 0, 10)),
         (503, b"Overloaded", (0, 0, 10)),

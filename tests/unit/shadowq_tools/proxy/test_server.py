@@ -15,11 +15,13 @@ from types import SimpleNamespace
 import pytest
 from aiohttp import web
 
+from distribution_manager.frontends.sqs.responses import json_refusal
 from shadowq.client import failover
 from shadowq.client.attempts import Attempt
 from shadowq.client.retry_policy import PROXY, PROXY_ATTEMPT_S_MAX, AttemptError
 from shadowq.protocol.addresses import Address
 from shadowq.protocol.limits import MIB
+from shadowq.protocol.saturation import DISK, Bottleneck
 from shadowq_tools.proxy import forwarding, header_limits, server, sqs
 from shadowq_tools.proxy.config import ProxyConfig
 from shadowq_tools.proxy.memory_budget import Budget, Share
@@ -38,7 +40,10 @@ async def until(holds: Callable[[], object]) -> None:
 
 @dataclass
 class Fake:
-    """``calls``: "answer", "hold", "dark" (from the next call on, probes too), "drop", "refuse" or "cut off"."""
+    """``calls``: "answer", "hold", "dark" (from the next call on, probes too), "drop", "refuse" or "cut off".
+
+    "throttle" answers as an overloaded manager that has refused every attempt that it knows of.
+    """
 
     body: bytes
     calls: str = "answer"
@@ -67,6 +72,9 @@ class Fake:
         if self.calls == "drop":
             assert request.transport is not None
             request.transport.abort()
+        if self.calls == "throttle":
+            refusal, _ = json_refusal(Bottleneck(DISK, "n"), True)
+            return web.Response(status=refusal.status, headers=refusal.headers, body=refusal.body)
         response = web.Response(status=503 if self.calls in ("refuse", "cut off") else 200, body=self.body)
         if self.calls == "cut off":
             response.force_close()
@@ -360,3 +368,27 @@ async def test_a_ready_manager_that_serves_nothing_is_left(
     site.a.calls = calls
     assert [await site.call("SendMessage") for _ in range(6)] == 6 * [(200, b"b")]
     assert len(site.a.seen) <= tried_max
+
+
+@pytest.mark.parametrize(
+    "marks",
+    [
+        lambda retry: ("amz-sdk-invocation-id: one", f"amz-sdk-request: attempt={retry + 1}; max=9"),
+        lambda retry: ("shadowq-invocation-id: one", f"shadowq-retry: {retry}"),
+    ],
+    ids=["SDK", "library"],
+)
+@pytest.mark.parametrize("second_manager", ["answer", "throttle"])
+async def test_a_call_that_the_proxy_has_repeated_is_not_reported_as_refused(site, marks, second_manager):
+    async def code(retry):
+        status, body = await site.call("SendMessage", b"{}", *marks(retry))
+        assert (status, b"Overloaded: the disk of node n is saturated." in body) == (503, True)
+        return json.loads(body)["__type"].partition("#")[2]
+
+    site.a.calls = "throttle"
+    assert [await code(0), await code(1)] == 2 * ["RequestThrottled"]
+    assert not site.b.seen
+    site.a.calls, site.b.calls = "drop", second_manager
+    assert b"RequestThrottled" not in (await site.call("SendMessage", b"{}", *marks(2)))[1]
+    site.a.calls = site.b.calls = "throttle"
+    assert [await code(3), await code(4)] == 2 * ["ServiceUnavailable"]

@@ -23,7 +23,13 @@ from distribution_manager.frontends.calls.callers import Caller, Gate
 from distribution_manager.frontends.sqs import json_codec
 from distribution_manager.frontends.sqs.responses import LARGE_REQUEST_BYTES
 from distribution_manager.queues.errors import OverloadedError
-from tests.unit.distribution_manager.frontends.sqs.test_request_bundling import CONFIG, Endpoint, statuses
+from tests.unit.distribution_manager.frontends.sqs.test_request_bundling import (
+    CONFIG,
+    THROTTLED,
+    Endpoint,
+    outcome,
+    statuses,
+)
 from tests.unit.distribution_manager.memory_manager import start_memory_manager
 
 ROUND = ROUND_COST // CALL_COST
@@ -95,10 +101,11 @@ async def test_only_a_call_whose_attempts_were_all_refused_is_throttled(sqs, mon
     async def attempt(call, number):
         headers = {"amz-sdk-invocation-id": call, "amz-sdk-request": f"attempt={number}; max=9"}
         response = await sqs.call("SendMessage", {"MessageBody": LARGE}, **headers)
-        return response.status, response.headers.get("Retry-After")
+        assert response.headers["Retry-After"] == "1"
+        return outcome(response.status, response.body.decode())
 
-    assert [await attempt("one", number) for number in (1, 2, 3, 5, 6)] == 3 * [(403, None)] + 2 * [(503, "1")]
-    assert await attempt("another", 2) == (503, "1")
+    assert [await attempt("one", number) for number in (1, 2, 3, 5, 6)] == 3 * [THROTTLED] + 2 * [503]
+    assert await attempt("another", 2) == 503
 
 
 @pytest.mark.parametrize("executed", [{"amz-sdk-request": "attempt=2; max=3"}, {"shadowq-retry": "1"}])
@@ -109,7 +116,7 @@ async def test_a_call_is_not_throttled_once_a_retry_was_stored(sqs, executed, re
 
     shedding, flow = sqs.manager.core.shedding, ("a", "q", SENDS)
     shedding.refuse_early(flow, shedding.cpu)
-    assert await statuses(attempt({"amz-sdk-request": "attempt=1; max=3"})) == [403]
+    assert await statuses(attempt({"amz-sdk-request": "attempt=1; max=3"})) == [THROTTLED]
     sqs.manager.now_ms += REFUSED_EARLY_MS
     sqs.manager.enter()
     assert await statuses(attempt(executed)) == [200]
@@ -174,14 +181,14 @@ async def test_a_huge_request_gets_its_refusal_later_and_is_logged_once(sqs):
         waiter.item.on_turn(sqs.manager.core.shedding.cpu)
     assert patient.waits
     gone.cancel()
-    assert (await statuses(patient, *flood))[0] == 403
-    assert [one.status for one in sqs.log.overloads] == [403, 403]
+    assert (await statuses(patient, *flood))[0] == THROTTLED
+    assert [one.status for one in sqs.log.overloads] == [503, 503]
 
 
 async def test_top_sees_every_refusal(sqs):
     sqs.manager.core.shedding.waiting_calls.connections_max, seen = 100, []
     sqs.meter.watcher = lambda queue, used, _: seen.extend([queue] * used.failed)
-    refused = (await statuses(*(sqs.send() for _ in range(3 * ROUND)))).count(403)
+    refused = (await statuses(*(sqs.send() for _ in range(3 * ROUND)))).count(THROTTLED)
     assert seen == ["q"] * refused != []
 
 

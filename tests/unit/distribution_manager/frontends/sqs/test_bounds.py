@@ -87,7 +87,8 @@ async def test_one_round_inflates_little(endpoint: SqsEndpoint) -> None:
         for size in (ROUND_BYTES_MAX // 2, 100)
     )
     responses = await asyncio.gather(*[endpoint.handle(request) for request in (dense, dense, dense, usual)])
-    assert [response.status for response in responses] == [200, 200, 403, 200]
+    assert [response.status for response in responses] == [200, 200, 503, 200]
+    assert responses[2].headers["Retry-After"] == "1"
     assert b"RequestThrottled" in responses[2].body
     assert (await endpoint.handle(dense)).status == 200
 

@@ -19,6 +19,7 @@ from distribution_manager.frontends.http.server import HttpServer
 from distribution_manager.frontends.sqs import connection_admission, waiting_connections
 from tests.unit.distribution_manager.frontends.sqs.test_admission import sqs, stored  # noqa: F401 - a fixture
 from tests.unit.distribution_manager.frontends.sqs.test_early_refusals import request
+from tests.unit.distribution_manager.frontends.sqs.test_request_bundling import THROTTLED, outcome
 
 pytestmark = pytest.mark.skipif(not parking.CAN_PARK, reason="needs epoll")
 FLOW = "a", "q", SENDS
@@ -42,7 +43,7 @@ class Client:
                 return None
             self._unread += more
         self.answer, self._unread = found[0].decode(), self._unread[found.end() :]
-        return int(self.answer[9:12])
+        return outcome(int(self.answer[9:12]), self.answer)
 
     async def call(self, *queue, **how):
         self.socket.sendall(request(*queue, **how))
@@ -100,7 +101,7 @@ async def port(sqs, monkeypatch):  # noqa: F811
 async def parked(request, port):
     port.refuse()
     client = port.first if request.param == "open" else port.connect()
-    assert await client.call(call="parks") == 403
+    assert await client.call(call="parks") == THROTTLED
     assert len(port.server.parking._watched) == len(port.server.connections) == 1
     return client
 
@@ -123,7 +124,7 @@ async def test_a_call_that_has_waited_is_not_refused_at_its_turn_but_is_still_au
     await until(lambda: port.scheduler.queue.calls == 2)
     port.refuse()
     port.go_on()
-    assert [await client.status(), await client.call(), await stranger.status()] == [200, 403, 403]
+    assert [await client.status(), await client.call(), await stranger.status()] == [200, THROTTLED, 403]
     assert "AccessDenied" in stranger.answer
     assert await stored(port.sqs) == 1
 
@@ -143,14 +144,14 @@ async def test_a_refusal_evicts_the_newest_waiting_connections(port, monkeypatch
     monkeypatch.setattr(waiting_connections, "EVICTED_AFTER_MS_MAX", evicted_after_ms)
     held = await port.hold(12)
     port.scheduler.newcomers.note_full(newcomers.unverified(FLOW), port.sqs.manager.now().monotonic_ms)
-    assert await port.connect().call() == 403
+    assert await port.connect().call() == THROTTLED
     port.go_on()
-    assert [await client.status() for client in held] == (12 - evicted) * [200] + evicted * [403]
+    assert [await client.status() for client in held] == (12 - evicted) * [200] + evicted * [THROTTLED]
     assert (await stored(port.sqs), port.sqs.manager.core.env.refusals.total()) == (12 - evicted, 1 + evicted)
 
 
 async def test_refusals_of_a_parked_connection_are_logged_and_certain_as_others_are(port, parked):
-    assert [await parked.call(attempt=number) for number in (1, 2, 4)] == [403, 403, 503]
+    assert [await parked.call(attempt=number) for number in (1, 2, 4)] == [THROTTLED, THROTTLED, 503]
     *_, last = records = list(port.sqs.log.overloads)
     assert f"x-amzn-RequestId: {last.request_id}\r\n" in parked.answer
     text = json.loads(parked.answer.partition("\r\n\r\n")[2])["message"]
@@ -162,7 +163,11 @@ async def test_refusals_of_a_parked_connection_are_logged_and_certain_as_others_
 
 @pytest.mark.parametrize("other", [{"queue": "quiet"}, {"key": "b"}, {"queue": "quiet", "size": 40_000}])
 async def test_other_flows_pass_on_a_parked_connection(parked, other):
-    assert [await parked.call(**other), await parked.call(call="2"), await parked.call(**other)] == [200, 403, 200]
+    assert [await parked.call(**other), await parked.call(call="2"), await parked.call(**other)] == [
+        200,
+        THROTTLED,
+        200,
+    ]
 
 
 async def test_a_parked_connection_is_served_again_after_the_overload(port, parked):
@@ -174,14 +179,14 @@ async def test_a_request_in_pieces_is_not_lost(port, parked):
     parked.socket.sendall(request("quiet")[:100])
     await until(lambda: not port.server.parking._watched)
     parked.socket.sendall(request("quiet")[100:] + request(call="next"))
-    assert [await parked.status(), await parked.status()] == [200, 403]
+    assert [await parked.status(), await parked.status()] == [200, THROTTLED]
 
 
 async def test_a_delayed_refusal_is_written_before_the_next_answer(port, parked, monkeypatch):
     monkeypatch.setattr(parking, "ANSWERS_MAX", 0)
     parked.socket.sendall(request())
     await until(lambda: port.server.parking._unanswered)
-    assert [await parked.call("quiet", call="next"), await parked.status()] == [403, 200]
+    assert [await parked.call("quiet", call="next"), await parked.status()] == [THROTTLED, 200]
 
 
 async def test_a_parked_connection_ends_when_its_client_hangs_up(port, parked):
@@ -192,12 +197,12 @@ async def test_a_parked_connection_ends_when_its_client_hangs_up(port, parked):
 
 async def test_a_parked_connection_ends_when_it_is_idle(port, parked):
     port.server.parking._idle_s = 0
-    assert [await parked.call(), await parked.status()] == [403, None]
+    assert [await parked.call(), await parked.status()] == [THROTTLED, None]
 
 
 async def test_at_the_connection_limit_a_refusal_ends_a_parked_connection(port, parked):
     port.server.bounds = ConnectionBounds(connections_max=1)
-    assert [await parked.call(), await parked.status()] == [403, None]
+    assert [await parked.call(), await parked.status()] == [THROTTLED, None]
     assert "Connection: close" in parked.answer
 
 
@@ -214,7 +219,7 @@ async def test_a_shutdown_answers_waiting_calls(port):
 async def test_a_shutdown_answers_a_parked_request_that_is_not_read_yet(port, parked):
     parked.socket.sendall(request())
     await port.server.shutdown(30)
-    assert [await parked.status(), await parked.status()] == [403, None]
+    assert [await parked.status(), await parked.status()] == [THROTTLED, None]
 
 
 async def test_calls_that_still_wait_at_the_end_of_a_shutdown_are_not_executed(port):
@@ -229,7 +234,7 @@ async def test_a_client_that_does_not_wait_for_its_refusals_piles_none_up(port, 
     monkeypatch.setattr(parking, "ANSWERS_MAX", 0)
     parked.socket.sendall(request())
     await until(lambda: port.server.parking._unanswered)
-    assert [await parked.call() for _ in range(3)] == 3 * [403]
+    assert [await parked.call() for _ in range(3)] == 3 * [THROTTLED]
     assert len(port.server.parking._unanswered) == 1
 
 
@@ -243,7 +248,7 @@ async def test_made_up_names_get_a_bounded_number_of_shares(port, monkeypatch):
 
 async def test_unverified_calls_do_not_get_a_signed_connection_refused(port):
     port.refuse()
-    assert await port.first.call() == 403
+    assert await port.first.call() == THROTTLED
     port.shedding.refused_early.clear()
     held = await port.hold(12)
     port.scheduler.newcomers.note_full(newcomers.unverified(FLOW), port.sqs.manager.now().monotonic_ms)
@@ -388,7 +393,7 @@ async def test_a_call_in_pieces_is_refused_or_served_unopened(port, served, size
     (connection,) = port.server.unopened
     assert await call_in_pieces("served") == [200, 200]
     port.refuse()
-    assert await call_in_pieces("refused") == [403, 403]
+    assert await call_in_pieces("refused") == [THROTTLED, THROTTLED]
     assert (len(port.server.unopened), await stored(port.sqs)) == (1, 3)
 
 
@@ -399,7 +404,7 @@ async def test_a_large_call_frees_its_body_while_its_refusal_is_delayed(port, se
     await until(lambda: connection.is_held)
     assert not connection.data
     await port.server.shutdown(30)
-    assert [await served.status(), await served.status()] == [403, None]
+    assert [await served.status(), await served.status()] == [THROTTLED, None]
 
 
 async def test_a_small_call_in_pieces_does_not_wait_for_the_budgets_of_large_ones(port, served, monkeypatch):

@@ -17,6 +17,7 @@ from distribution_manager.frontends.http.server import HttpServer
 from distribution_manager.frontends.sqs.early_refusals import ANSWERS_MAX
 from distribution_manager.queues import retry_headers
 from tests.unit.distribution_manager.frontends.sqs.test_admission import sqs, stored  # noqa: F401 - a fixture
+from tests.unit.distribution_manager.frontends.sqs.test_request_bundling import THROTTLED, outcome
 
 
 def request(queue="q", *, key="a", call="one", attempt=1, operation="SendMessage", agent="sdk", size=5_000):
@@ -50,7 +51,7 @@ class Client:
 
     async def status(self):
         self.answer = (await self.answers.get()).decode()
-        return int(self.answer[9:12])
+        return outcome(int(self.answer[9:12]), self.answer)
 
     async def call(self, *queue, **how):
         self.write(*queue, **how)
@@ -77,7 +78,7 @@ async def test_a_refusal_without_a_signature_check_is_like_one_with_it(client):
     client.refuse()
     seen = []
     for checks in (0, 1):
-        assert await client.call() == 403
+        assert await client.call() == THROTTLED
         assert client.sqs.authenticate.call_count == checks
         fields = list(client.sqs.log.overloads)[-1].fields() | {"took_ms": 0}
         seen.append((re.sub(f"Date: .*|{fields.pop('request_id')}", "", client.answer), fields))
@@ -93,9 +94,9 @@ async def test_a_large_request_gets_its_refusal_after_a_later_small_one(client):
     assert await other.call("quiet", call="second") == 200
     client.refuse()
     client.write(size=250_000)
-    assert await other.call(call="small") == 403
+    assert await other.call(call="small") == THROTTLED
     assert client.answers.empty()
-    assert await client.status() == 403
+    assert await client.status() == THROTTLED
     assert client.sqs.authenticate.call_count == 1
 
 
@@ -107,9 +108,9 @@ async def test_other_flows_on_the_same_connection_pass(client, other):
 
 async def test_a_refusal_is_certain_only_if_all_attempts_were_refused(client):
     client.refuse()
-    assert [await client.call(attempt=number) for number in (1, 2)] == [403, 403]
+    assert [await client.call(attempt=number) for number in (1, 2)] == [THROTTLED, THROTTLED]
     client.connect()
-    assert [await client.call(attempt=number) for number in (3, 4, 6)] == [403, 403, 503]
+    assert [await client.call(attempt=number) for number in (3, 4, 6)] == [THROTTLED, THROTTLED, 503]
     assert await client.call(call="elsewhere", attempt=2) == 503
     assert await client.call(call="unnumbered", agent="aws-sdk-php") == 503
 
@@ -123,7 +124,7 @@ async def test_pipelined_calls_are_answered_in_order(client):
     client.refuse()
     for number, queue in enumerate(("q", "quiet", "q")):
         client.write(queue, call=f"call-{number}")
-    assert [await client.status() for _ in range(3)] == [403, 200, 403]
+    assert [await client.status() for _ in range(3)] == [THROTTLED, 200, THROTTLED]
 
 
 async def test_a_client_that_hangs_up_keeps_no_other_from_its_refusal(client):
@@ -132,7 +133,7 @@ async def test_a_client_that_hangs_up_keeps_no_other_from_its_refusal(client):
     client.refuse()
     client.write()
     client.connection.connection_lost(None)
-    assert await other.call() == 403
+    assert await other.call() == THROTTLED
     assert client.answers.empty()
 
 
@@ -143,9 +144,9 @@ async def test_many_refusals_are_answered_in_several_iterations(client):
     client.refuse()
     for other in others:
         other.write()
-    assert await others[0].status() == 403
+    assert await others[0].status() == THROTTLED
     assert others[-1].answers.empty()
-    assert {await other.status() for other in others[1:]} == {403}
+    assert {await other.status() for other in others[1:]} == {THROTTLED}
 
 
 async def test_at_the_connection_limit_a_refusal_makes_room_for_other_clients(client):
@@ -153,7 +154,7 @@ async def test_at_the_connection_limit_a_refusal_makes_room_for_other_clients(cl
     client.refuse()
     assert await client.call("quiet") == 200
     assert not client.transport.close.called
-    assert await client.call() == 403
+    assert await client.call() == THROTTLED
     assert "Connection: close" in client.answer
     assert client.transport.close.called
 

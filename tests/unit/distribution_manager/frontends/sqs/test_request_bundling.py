@@ -90,8 +90,16 @@ async def sqs(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Endpoint]:
     await manager.close()
 
 
-async def statuses(*calls: Later[HttpResponse]) -> list[int]:
-    return [response.status for response in await asyncio.gather(*calls)]
+THROTTLED = "503 RequestThrottled"
+
+
+def outcome(status: int, text: str) -> int | str:
+    """Tells throttling from the other answers with its status."""
+    return f"{status} RequestThrottled" if "#RequestThrottled" in text else status
+
+
+async def statuses(*calls: Later[HttpResponse]) -> list[int | str]:
+    return [outcome(response.status, response.body.decode()) for response in await asyncio.gather(*calls)]
 
 
 async def results(*calls: Later[HttpResponse]) -> list[Any]:
@@ -340,6 +348,6 @@ async def test_refusals_for_overload_are_counted_apart(sqs: Endpoint, monkeypatc
 
     await sqs.queues.create_queue("q", {}, {})
     monkeypatch.setattr(sqs.manager, "submit", lambda *_: Later.of(refuse()))
-    assert await statuses(sqs.send(), sqs.send()) == [403, 403]
+    assert await statuses(sqs.send(), sqs.send()) == [THROTTLED, THROTTLED]
     assert sqs.observed == [("Overloaded", 1)] * 2
     assert (len(list(sqs.log.overloads)), len(sqs.log.mistakes)) == (2, 0)
