@@ -16,7 +16,7 @@ from distribution_manager.core.cluster.records import ManagerProcess, ShardRecor
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.failover.decision import Failure
 from distribution_manager.core.failover.detours import has_detour
-from distribution_manager.core.failover.evidence import health_of
+from distribution_manager.core.failover.evidence import health_of, may_lose_sends
 from distribution_manager.core.failover.succession import (
     can_be_claimed,
     failure_of,
@@ -44,6 +44,7 @@ from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard.owner import ShardOwner
 from distribution_manager.core.shard.takeover import Takeover
 from distribution_manager.core.shard_scan import ShardScan
+from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Token
 
@@ -191,13 +192,17 @@ class Ownership:
         This manager must have a lease and a quorum itself. Otherwise two could depose each other again and again.
 
         An owner that only a hint names may have given its claim up, and nobody else could tell us. So the hint is
-        dropped, but not for an asynchronous queue, which may lose messages by a needless takeover.
+        dropped.
+
+        Neither holds for an asynchronous queue, which may lose messages by a needless takeover. While its owner has a
+        quorum, a node relays the requests.
         """
         env = self._env
         known, (epoch, holder) = env.directory.shards.get(shard), env.directory.epoch_and_owner(shard)
         if known is None or holder is None or holder.manager == env.me.manager or env.links.reachable(holder):
             return
-        if not env.links.hears_quorum(known[0], env.me, env.now.monotonic_ms):
+        is_relayed = may_lose_sends(env, shard) and env.version >= versions.PROBES
+        if is_relayed or not env.links.hears_quorum(known[0], env.me, env.now.monotonic_ms):
             return
         is_unconfirmed = epoch > known[0].epoch and not has_detour(env, holder)
         if is_unconfirmed and env.registered and may_be_taken_in_doubt(env, shard, known[0]):

@@ -11,20 +11,28 @@ from collections.abc import Iterable, Iterator
 from multiprocessing import get_context
 from pathlib import Path
 
+from tests.simulation.coverage import Campaign
 from tests.simulation.gray.world import gray_world
 from tests.simulation.overload.drain import DrainWorld
 from tests.simulation.overload.peak import PeakWorld
 from tests.simulation.overload.tenants import TenantsWorld
 from tests.simulation.plan import make_plan
+from tests.simulation.swarm import profile_of
 from tests.simulation.world import Report, World
 
 TRACES = Path("build/sim-traces")
+OWN_WORLDS = {"overload": PeakWorld, "drain": DrainWorld, "tenants": TenantsWorld, "gray": gray_world}
 YOUNG_OBJECTS_MAX = 200_000
 """A run keeps most of its objects until it ends, so earlier collections would find little."""
 
 
+def _drawn(seed: int, profile: str) -> str:
+    return profile_of(seed) if profile == "swarm" else profile
+
+
 def _world(seed: int, profile: str, tracing: bool) -> World:
-    special = {"overload": PeakWorld, "drain": DrainWorld, "tenants": TenantsWorld, "gray": gray_world}.get(profile)
+    profile = _drawn(seed, profile)
+    special = OWN_WORLDS.get(profile)
     return special(seed, tracing) if special else World(make_plan(seed, profile), tracing)
 
 
@@ -53,9 +61,11 @@ class Totals:
         self.faults: dict[str, int] = {}
         self.failed: list[Report] = []
         self.unknown = 0
+        self.campaign = Campaign()
 
     def add(self, report: Report, cpu_s: float) -> None:
         self.seeds += 1
+        self.campaign.add(report.paths, report.checks)
         self.cpu_s += cpu_s
         self.simulated_s += report.simulated_s
         for kind, count in report.faults.items():
@@ -119,7 +129,9 @@ def main() -> int:
     if arguments.shrink is not None:
         from tests.simulation.shrink import shrink
 
-        return shrink(arguments.shrink, arguments.profile)
+        if (profile := _drawn(arguments.shrink, arguments.profile)) in OWN_WORLDS:
+            parser.error(f"this seed runs the profile {profile}, which has no schedule of faults to shrink")
+        return shrink(arguments.shrink, profile)
     if arguments.seed is not None:
         return _replay(arguments.seed, arguments.profile)
     end = time.monotonic() + (arguments.minutes * 60 if arguments.minutes else 1e9)
@@ -134,7 +146,9 @@ def main() -> int:
     print(totals.line())
     print(totals.per_hour())
     print(totals.kinds())
-    return 1 if totals.failed else 0
+    gaps = totals.campaign.gaps() if arguments.profile == "swarm" else []
+    print(totals.campaign.table(), *gaps, sep="\n")
+    return 1 if totals.failed or gaps else 0
 
 
 def _show(totals: Totals, results: Iterable[tuple[Report, float]], arguments: argparse.Namespace) -> None:

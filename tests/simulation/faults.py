@@ -28,6 +28,7 @@ from tests.simulation.manager_process import ManagerProcess
 from tests.simulation.node_process import NodeProcess
 from tests.simulation.outages.faults import OutageFaults
 from tests.simulation.plan import LOAD_KINDS, PLANNED_KINDS, Fault
+from tests.simulation.refusals import flood
 from tests.simulation.rotting import rot
 from tests.simulation.shards.faults import ShardFaults
 
@@ -38,7 +39,7 @@ BEYOND_MS = 60_000
 """A clock that jumps this far is wrong by more than CLOCK_SKEW_MAX_MS."""
 HARMLESS_KINDS = frozenset(
     {*PLANNED_KINDS, *LOAD_KINDS, "finish_upgrade", "read_operations", "factor", "compact"}
-    | {"evacuation", "cancelled_evacuation", "wavering", "etcd_leader_moved", "mid_delegation"}
+    | {"evacuation", "cancelled_evacuation", "wavering", "etcd_leader_moved", "mid_delegation", "flood"}
 )
 """These make no owner look gone."""
 SHORT_PAUSE_US = 200 * MS
@@ -92,6 +93,9 @@ class Faults(OutageFaults, ShardFaults):
     def _manager(self, random: Random) -> ManagerProcess:
         return random.choice(self.world.manager_list)
 
+    def _flood(self, random: Random, fault: Fault) -> None:
+        flood(self.world, random, fault.lasts_us)
+
     def _node_down(self, random: Random, fault: Fault) -> Callable[[], None] | bool:
         node = self._node(random)
         if not node.alive:
@@ -117,6 +121,7 @@ class Faults(OutageFaults, ShardFaults):
             return False
         node.crash()
         if random.random() < 0.1:
+            self.world.coverage.reach("all nodes lose power")
             for other in self.world.node_list:
                 if other.alive:
                     other.crash()
@@ -146,7 +151,9 @@ class Faults(OutageFaults, ShardFaults):
         owners = manager.owners
         shard = random.choice(sorted(owners))
         node = random.choice(owners[shard].record.replicas).node
-        return None if manager.promote(shard, node, change_reasons.BY_HAND) == "" else False
+        is_refused = manager.promote(shard, node, change_reasons.BY_HAND) != ""
+        self.world.coverage.reach("an operator's promotion is refused", is_refused)
+        return False if is_refused else None
 
     def _node_slow_disk(self, random: Random, fault: Fault) -> Callable[[], None]:
         node = self._node(random)

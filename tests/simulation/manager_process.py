@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any
 
-from distribution_manager.core.cluster.manager_messages import Handoff, Verdict
+from distribution_manager.core.cluster.manager_messages import Forward, Handoff, Verdict
 from distribution_manager.core.cluster.transactions import Outcome, Transaction
 from distribution_manager.core.manager import CoreConfig
 from distribution_manager.core.placement.automatic_promotion import PromotionConfig
@@ -47,6 +47,7 @@ class ManagerProcess(Manager):
         """For each call without an answer, a function that ends it. All are called when this process dies."""
         self._etcd_heard_us = self.world.loop.now_us
         super().start()
+        self.core.shedding.waiting_calls.connections_max = self.world.plan.connections_max
         self.timer(self.world.random.randrange(HEARTBEAT_INTERVAL_MS * MS), self.tick)
         self.timer(REGISTRATION_LOOK_US, self._stay_registered)
 
@@ -94,6 +95,8 @@ class ManagerProcess(Manager):
 
         def seen(request: Request, verdict: Verdict, result: Result | None, summary: Summary | None) -> None:
             judged(request, verdict, result)
+            self.world.refusals.answered(request, verdict, result)
+            self.world.coverage.reach("a node relays a call", request.route is not None)
             if self.world.losses and isinstance(command, Send) and (verdict, result) == (Verdict.DONE, None):
                 self.world.losses.acknowledged(request)
             answered(request, verdict, result, summary)
@@ -102,6 +105,8 @@ class ManagerProcess(Manager):
 
     def _gather(self, link: Connection | None, messages: list[Any]) -> None:
         for message in messages:
+            if type(message) is Forward and message.session != self.core.env.me.process_id:
+                self.world.coverage.reach("a manager relays a call")
             if isinstance(message, Handoff) and message.shard in self.owners:
                 record = self.owners[message.shard].record
                 self.world.owners.offered(message.shard, record)

@@ -27,6 +27,9 @@ from tests.simulation.tasks.mutations import TASK_MUTATIONS
 ROOT = Path(__file__).parents[2]
 
 MUTATIONS = (
+    Mutation(
+        "a repeated send is throttled", f"{MANAGER}/routing/flow_control.py", "not request.repeated and ", "", "swarm"
+    ),
     Mutation("fence not persisted", f"{NODE}/replica.py", "            self._pending().promised = token\n", ""),
     Mutation(
         "ack before fsync",

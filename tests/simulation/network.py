@@ -30,6 +30,8 @@ LISTENER_SILENCE_US = 7_500 * MS
 """An end closes the connection after such a silence: 1.5 times PING_AFTER_S (managers) and PROBE_SECONDS (nodes)."""
 DIAL_US = 3 * SECOND
 """The same as DIAL_TIMEOUT_S in distribution_manager/links/."""
+SYN_RETRY_US = 1 * SECOND
+"""Linux sends a lost SYN again after this time. The third one would come after DIAL_US."""
 HEADER_BYTES = 60
 SWEEP_US = 1 * SECOND
 RETRANSMISSION_US = 200 * MS
@@ -173,6 +175,8 @@ class TcpConnection(Connection):
             super().accept(first)
 
     def hand_over(self, target: Process, payload: Any) -> None:
+        if self.network.at_arrival and self.end(target).open:
+            self.network.at_arrival(self, target)
         if payload[: len(ACK)] == ACK:
             self._interleaver.window.acknowledged(arrival_s(payload), self.network.world.loop.now_us / SECOND)
             self._advance()
@@ -224,6 +228,7 @@ class Network:
         self.hold_ups: list[tuple[int, int]] = []
         """From when to when messages for a node have waited in a connection, or in the node: see late_appends.py."""
         self.lapses: list[Lapse] = []
+        self.at_arrival: Callable[[Connection, Process], None] | None = None
         self._cuts: dict[tuple[str, str], int] = {}
         self._number = 0
         world.loop.later(SWEEP_US, self._sweep)
@@ -299,9 +304,15 @@ class Network:
         connection = TcpConnection(self, self._number, dialler, listener)
         self.connections[connection.number] = connection
         there_us = self.delay_us(dialler, listener)
-        if listener.alive and not self.cut(dialler, listener) and not self.cut(listener, dialler):
-            connection.to_listener.last_us = self.world.loop.now_us + there_us
-            listener.input(there_us, connection.accept, first)
+
+        def connect() -> bool:
+            if arrives := listener.alive and not self.cut(dialler, listener) and not self.cut(listener, dialler):
+                connection.to_listener.last_us = self.world.loop.now_us + there_us
+                listener.input(there_us, connection.accept, first)
+            return arrives
+
+        if listener.alive and not connect():
+            dialler.timer(SYN_RETRY_US, connect)
         dialler.timer(DIAL_US if listener.alive else min(2 * there_us, DIAL_US), connection.give_up_dialling, failed)
         return connection
 

@@ -53,6 +53,10 @@ class Owners:
         """The manager of each shard."""
         return [holder.process.manager for holder in self._holders.values() if holder.process is not None]
 
+    def newest_of(self, shard: str) -> str:
+        holder = self._holders.get(shard)
+        return holder.process.manager if holder and holder.process else ""
+
     def offered(self, shard: str, record: ShardRecord) -> None:
         self._offers.add((shard, record.attempt))
 
@@ -137,3 +141,5 @@ class Owners:
             world.loop.now_us, shard, holder.process.manager, former.name, runs, offered, doubted, skips
         )
         world.history.takeovers.append(takeover)
+        if world.patience and not offered:
+            world.patience.taken(shard, takeover.manager, former.name)

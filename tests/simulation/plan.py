@@ -5,6 +5,7 @@ Model: a ``Plan`` is plain data and depends only on seed and profile. A shrunk r
 
 from __future__ import annotations
 
+from math import inf
 from random import Random
 from typing import Any
 
@@ -54,7 +55,7 @@ SINGLE_KINDS = (
 )
 SINGLE_HEALING_SHARE = 0.3
 """When faults come one at a time, this share of them is drawn from HEALING_KINDS."""
-CALM_PROFILES = frozenset({"none", "single", "moves", "memory", "values"})
+CALM_PROFILES = frozenset({"none", "single", "moves", "memory", "values", "calm-etcd"})
 """No operation may fail, except at a manager that had a fault."""
 LOAD_PROFILES = frozenset({"all", "moves", "swarm"})
 AIMED_KINDS: dict[str, tuple[str, ...]] = {
@@ -187,6 +188,8 @@ class Plan(msgspec.Struct):
     operation may fail, clients ask for no less than this."""
     etcd_leader: str = ""
     """The region of etcd's first leader. "": etcd belongs to no region, and TCP recovers from a cut without backoff."""
+    connections_max: float = inf
+    """Of each manager. It bounds the calls that wait for a full path."""
 
 
 def make_plan(seed: int, profile: str = "all") -> Plan:
@@ -282,6 +285,8 @@ def _basic_plan(seed: int, profile: str, random: Random) -> Plan:
         faults = _single_faults(random, healing, load_us)
         queues = [{**queue, "factor": max(2, queue["factor"])} for queue in queues]
         weights["recreate"] = 0
+    if profile == "calm-etcd":  # changes of queues do need etcd
+        weights |= {"recreate": 0, "configure": 0}
     plan = Plan(
         seed=seed,
         promises_success=calm,
@@ -353,6 +358,12 @@ def _swarm(plan: Plan, random: Random) -> Plan:
         plan.codec = True
     if (aimed := Random(f"delegations {plan.seed}")).random() < swarm.MID_DELEGATION_CHANCE:
         faults += [Fault(*fault) for fault in swarm.draw_faults(aimed, "mid_delegation", plan.load_us)]
+    if "flight_bytes" in plan.bounds and "payloads" not in features:
+        floods = Random(f"floods {plan.seed}")
+        faults += [Fault(*fault) for fault in swarm.draw_floods(floods, plan.load_us)]
+        plan.connections_max = floods.choice(swarm.FLOODED_CONNECTIONS)
+    if plan.asynchronous:
+        faults += [Fault(*fault) for fault in swarm.draw_resets(Random(f"resets {plan.seed}"), plan.load_us)]
     plan = msgspec.structs.replace(plan, faults=sorted([*upgrades, *faults], key=_order))
     rots = plan.files and plan.seed % 4 in {1, 2} and swarm.COPY_TAKING_KINDS.isdisjoint(kinds)
     return _with_bit_rot(plan, Random(f"bit rot {plan.seed}")) if rots else plan
@@ -864,6 +875,7 @@ def _faults(random: Random, load_us: int, profile: str) -> list[Fault]:
         "managers": MANAGER_KINDS,
         "network": NETWORK_KINDS,
         "etcd": ETCD_KINDS,
+        "calm-etcd": ("etcd_down", "etcd_down", "etcd_slow", "etcd_loss", "etcd_cut", "watch_gap", "compact"),
         "clocks": CLOCK_KINDS,
         "disks": DISK_KINDS,
         "planned": PLANNED_KINDS,

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from random import Random
 
-from tests.cluster.loop import SECOND
+from tests.cluster.loop import MS, SECOND
 
 REGIONS = (3, 3, 3, 4, 4, 4, 5, 5)
 WORKLOADS = (*9 * ("messages",), "tasks", "mixed-tasks", "repairs", "targets")
@@ -24,6 +24,12 @@ CONGESTION = {
     "admission_wait_ms": (20, 200),
     "metered_bytes": (0, 100),
 }
+FLOODS, FLOOD_US = 3, 2 * SECOND
+FLOOD_FAILURES = ("owner_restart", "region_killed", "region_reset", "region_dark", "owner_reset", "handoff")
+"""One of these comes in the middle of each flood, while a burst is being committed."""
+FLOODED_CONNECTIONS = (4, 8, 1_000)
+AVAILABILITY_EVERY, AVAILABILITY_PROFILES = 20, {2: "single", 8: "gray", 19: "calm-etcd"}
+"""P6, P10 and P7 promise that calls succeed, but only under certain faults. So some seeds run those profiles."""
 FAMILIES = {
     "replicas": (
         0.8,
@@ -77,6 +83,10 @@ CONFLICTS = (
 """Nothing on one side is drawn together with anything on the other."""
 
 
+def profile_of(seed: int) -> str:
+    return AVAILABILITY_PROFILES.get(seed % AVAILABILITY_EVERY, "swarm")
+
+
 def draw_features(random: Random) -> list[str]:
     """A workload, and then features."""
     workload = "payloads" if random.random() < 0.02 else random.choice(WORKLOADS)
@@ -89,6 +99,32 @@ def draw_congestion(random: Random) -> dict[str, int]:
     if random.random() >= CONGESTION_CHANCE:
         return {}
     return {name: random.choice(values) for name, values in CONGESTION.items()}
+
+
+def draw_floods(random: Random, load_us: int) -> Iterator[tuple[int, str, int, int]]:
+    for _ in range(FLOODS):
+        at_us, lasts_us = random.randrange(load_us - FLOOD_US), random.randrange(FLOOD_US)
+        yield at_us, "flood", FLOOD_US, random.getrandbits(32)
+        yield (
+            at_us + FLOOD_US // 2 + random.choice((3, 10, 40)) * MS,
+            random.choice(FLOOD_FAILURES),
+            lasts_us,
+            random.getrandbits(32),
+        )
+
+
+def draw_resets(random: Random, load_us: int) -> Iterator[tuple[int, str, int, int]]:
+    """Two are too short for a takeover. The third is not, and meets sends that it may lose."""
+    for lasts_us in (50 * MS, 500 * MS):
+        yield (
+            random.randrange(load_us),
+            random.choice(("region_reset", "owner_reset")),
+            lasts_us,
+            random.getrandbits(32),
+        )
+    at_us = random.randrange(load_us)
+    yield at_us, "flood", 100 * MS, random.getrandbits(32)
+    yield at_us + 20 * MS, random.choice(("region_reset", "region_dark")), 3 * SECOND, random.getrandbits(32)
 
 
 def draw_kinds(random: Random, features: list[str]) -> list[str]:

@@ -18,7 +18,7 @@ SEEDS = {
     "all": (10, 100),
     "tasks": (4, 30),
     "outages": (5, 100),
-    **dict.fromkeys((*KINDS, "moves", "restores", "single", *AIMED_KINDS), (1, 5)),
+    **dict.fromkeys((*KINDS, "moves", "restores", "single", "calm-etcd", *AIMED_KINDS), (1, 5)),
     **dict.fromkeys((*SHARD_PROFILES, *ASYNC_PROFILES), (1, 15)),
     **dict.fromkeys(BALANCE_PROFILES, (1, 8)),
     "mixed-tasks": (2, 30),

@@ -7,6 +7,7 @@ from collections import deque
 
 from shadowq.protocol.commands import Content, OutboxMessage
 from tests.cluster.faulty_store import FaultyStore
+from tests.simulation.coverage import COMMON, PATHS, RARE, Campaign
 from tests.simulation.faults import Faults
 from tests.simulation.flows.payloads import BODY_BYTES, payload_bytes
 from tests.simulation.mutations import MUTATIONS, check
@@ -36,3 +37,14 @@ def test_each_payload_counts_once_wherever_it_is_held_except_in_a_store() -> Non
 
 def test_every_mutation_still_finds_its_text() -> None:
     assert check(list(MUTATIONS)) == 0
+
+
+def test_a_campaign_fails_once_it_is_long_enough_for_what_it_has_missed() -> None:
+    common, rare = "a failover meets refusals", "all nodes lose power"
+    campaign, gaps = Campaign(), {}
+    for seeds in range(1, RARE + 1):
+        campaign.add({path: int(path not in {common, rare}) for path in PATHS}, {"once": seeds == 1, "never": False})
+        gaps[seeds] = set(campaign.gaps())
+    assert gaps[COMMON - 1] == set()
+    assert gaps[COMMON] == {f"never reached: {common}", "always off: never"}
+    assert gaps[RARE] - gaps[RARE - 1] == {f"never reached: {rare}"}

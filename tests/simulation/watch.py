@@ -331,6 +331,7 @@ class Watch:
         replication = self.replications.get(position.attempt)
         if replication is not None and position.seq > self.commits.get(replication.shard, 0):
             self.delegated[position.attempt] = position.seq
+            self.world.coverage.reach("a replica commits before its owner")
             self.on_commit(_with_commit(replication, position.seq), replication.commit_seq)
 
     def owner_lacks_commit(self, attempt: int) -> bool:
@@ -573,6 +574,13 @@ class WatchedLeader(leader_module.Leader):
             assert alarm[0] <= now_ms + STALL_MS, "an owner waits with a late alarm"
 
 
+class WatchedOwnership(manager_module.Ownership):
+    def _take(self, takeover: Takeover, cause: str) -> owner_module.ShardOwner:
+        if Watch.current is not None and Watch.current.world.patience:
+            Watch.current.world.patience.begins(self._env, takeover.shard, cause)
+        return super()._take(takeover, cause)
+
+
 class WatchedAutoscaler(ShardAutoscaler):
     def _write(self, before: QueueMetadata, after: QueueMetadata, records: list[Put]) -> None:
         if Watch.current is not None and after.layout_number > before.layout_number:
@@ -584,6 +592,7 @@ class WatchedAutoscaler(ShardAutoscaler):
 def watching(watch: Watch) -> Iterator[None]:
     places: list[tuple[Any, str, Any]] = [
         (manager_module, "ShardAutoscaler", WatchedAutoscaler),
+        (manager_module, "Ownership", WatchedOwnership),
         (node_module, "Replica", WatchedReplica),
         (node_module, "DelegatedCommits", WatchedDelegatedCommits),
         (replica_module, "Machine", WatchedMachine),

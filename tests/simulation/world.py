@@ -28,12 +28,14 @@ from shadowq.protocol.versions import OLDEST
 from tests.cluster.loop import MS, SECOND
 from tests.cluster.process import Process
 from tests.simulation.asynchronous.losses import AllowedLosses
+from tests.simulation.asynchronous.takeovers import PatientTakeovers
 from tests.simulation.bounds import bounds
 from tests.simulation.chance import Chance
 from tests.simulation.checkers import check_all
 from tests.simulation.checkers.takeovers import check_takeovers
 from tests.simulation.claims import Claims
 from tests.simulation.clients import Client
+from tests.simulation.coverage import Coverage
 from tests.simulation.drain import Drainer
 from tests.simulation.faults import Faults
 from tests.simulation.flows.clients import FlowClient
@@ -45,6 +47,7 @@ from tests.simulation.node_process import NodeProcess
 from tests.simulation.outages.members import Members
 from tests.simulation.owners import Owners
 from tests.simulation.plan import Plan
+from tests.simulation.refusals import Refusals
 from tests.simulation.shards.clients import ShardsClient, ShardsDrainer, ShardsTaskClient
 from tests.simulation.shards.layouts import Layouts
 from tests.simulation.tasks.clients import Closer, TaskClient
@@ -71,7 +74,7 @@ class SimulatedEtcd(MemoryCluster):
 
 
 class Report(msgspec.Struct):
-    """``verdict``: valid, invalid or unknown. ``violations``: (check, text)."""
+    """``verdict``: valid, invalid or unknown. ``violations``: (check, text). The last two: see coverage.py."""
 
     seed: int
     verdict: str
@@ -86,6 +89,8 @@ class Report(msgspec.Struct):
     digests: int
     faults: dict[str, int]
     steps: int
+    paths: dict[str, int] = {}
+    checks: dict[str, bool] = {}
 
 
 class World(Chance):
@@ -96,10 +101,15 @@ class World(Chance):
         self.watch = Watch(self)
         self.leftovers = ExitStack()
         self.losses = AllowedLosses(self) if plan.asynchronous else None
+        self.patience = PatientTakeovers(self) if plan.asynchronous else None
+        self.refusals = Refusals(self)
+        self.coverage = Coverage(self)
         run_ms = (plan.load_us + SETTLE_US + DRAIN_US) // MS
         apart_ms = 2 * plan.skew_ms + int(2 * plan.drift * run_ms)
         self.history = History(skew_ms=apart_ms, window_ms=plan.bounds.get("window_ms", 300_000))
-        self.history.may_fall_short = plan.bounds.get("expire_per_entry", 1_000) < 1_000 or plan.tasks is not None
+        removes = any({"RedrivePolicy", "MessageRetentionPeriod"} & queue["attributes"].keys() for queue in plan.queues)
+        self.history.may_fall_short = removes and plan.bounds.get("expire_per_entry", 1_000) < 1_000
+        self.history.may_fall_short |= plan.tasks is not None
         self.history.sharded = plan.shards
         self.history.calm = plan.promises_success
         self.history.moves_unasked = plan.quick_promotion or plan.shards or len(plan.nodes) > len(plan.regions)
@@ -236,6 +246,7 @@ class World(Chance):
             self.names, kind = [tasks.queue], partial(ShardsTaskClient if self.plan.shards else TaskClient, tasks=tasks)
         if flows is not None:
             self.names, kind = [*6 * [flows.queue], *flows.dead_letter_queues], partial(FlowClient, flows=flows)
+        self.client_kind = kind
         for number in range(self.plan.clients):
             kind(self, f"c{number}").start()
         if self._flows is not None:
@@ -314,6 +325,7 @@ class World(Chance):
         self.history.hold_ups, self.history.lapses = self.network.hold_ups, self.network.lapses
         if self.losses:
             self.losses.judge()
+        self.refusals.judge()
         violations = list(self.watch.violations)
         violations += self._check_history() + check_takeovers(self.history)
         if self.plan.promises_success:
@@ -350,6 +362,8 @@ class World(Chance):
             self.watch.digests_checked,
             dict(sorted(faults.items())),
             self.loop.steps,
+            self.coverage.paths(faults),
+            self.coverage.checks(),
         )
 
     def _check_history(self) -> list[tuple[str, str]]:

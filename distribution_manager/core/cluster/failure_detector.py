@@ -3,6 +3,8 @@
 Model: nodes report a Sighting of each manager: whether its link to the node is up, suspect, silent or closed. A
 shard's owner is gone when a quorum of the shard's nodes see its link silent (for SILENCE_BOUND_MS) or closed. It is
 suspected when they have missed its pulses (heartbeats.py), or did a moment ago while one still does.
+A link closes when its process dies, but also when a gateway restarts. So where a needless takeover could lose sends, a
+closed link counts only once it has stayed closed for SILENCE_BOUND_MS, or the manager has a new process.
 This is evidence: failover/decision.py draws the conclusions.
 Invariant: our own link to the owner has no vote. If it breaks, other managers and nodes may still reach the owner.
 """
@@ -106,18 +108,31 @@ class NodeLink:
         """What the node reports of each manager."""
         self.lapses_ended_ms: dict[str, int] = {}
         """When it last ceased to suspect each manager's present process."""
+        self.just_closed_ms: dict[str, int] = {}
+        """When it reported each manager's link as closed, until that is known to have lasted for SILENCE_BOUND_MS."""
 
     @property
     def short_of(self) -> str:
         """What the node has nearly none of: "disk", "memory", "disk and memory", or "". Release 0.1 names none."""
         return self.load.short_of or ("" if self.load.has_room else "disk")
 
-    def sees_gone(self, owner: ManagerProcess, now_ms: int) -> bool:
-        """Whether the process has no working link to this node."""
+    def sees_gone(self, owner: ManagerProcess, now_ms: int, *, is_patient: bool = False) -> bool:
+        """Whether the process has no working link to this node. ``is_patient``: and has not lost it just now."""
         sighting = self.sightings.get(owner.manager)
         if sighting is None:
             return now_ms - self.up_since_ms >= UNSEEN_GRACE_MS
-        return sighting.process_id != owner.process_id or sighting.state not in _RUNNING
+        may_return = is_patient and owner.manager in self.just_closed_ms
+        return sighting.process_id != owner.process_id or not (sighting.state in _RUNNING or may_return)
+
+    def confirm_closures(self, pinged_ms: int) -> list[str]:
+        """The node has answered the ping of that time. Returns the managers whose links have stayed closed too long.
+
+        Our own clock would not do: the news that a manager is back may be delayed, but it comes before this answer.
+        """
+        lasting = [name for name, at_ms in self.just_closed_ms.items() if pinged_ms - at_ms >= SILENCE_BOUND_MS]
+        for manager in lasting:
+            del self.just_closed_ms[manager]
+        return lasting
 
     def misses(self, process: ManagerProcess, now_ms: int) -> bool:
         """Whether the node suspects the process, or sees it gone."""
@@ -299,12 +314,12 @@ class FailureDetector:
         sightings = filter(None, (link.sightings.get(process.manager) for link in self.nodes.values()))
         return any(one.process_id == process.process_id and one.state in _RUNNING for one in sightings)
 
-    def owner_gone(self, record: ShardRecord, owner: ManagerProcess, now_ms: int) -> bool:
+    def owner_gone(self, record: ShardRecord, owner: ManagerProcess, now_ms: int, *, is_patient: bool = False) -> bool:
         """Whether a quorum of the shard's nodes have no working link with its owner."""
         votes = 0
         for replica in record.replicas:
             link = self.nodes.get(replica.node)
-            if link is not None and link.sees_gone(owner, now_ms):
+            if link is not None and link.sees_gone(owner, now_ms, is_patient=is_patient):
                 votes += 1
         return votes >= quorum(len(record.replicas))
 
@@ -315,6 +330,10 @@ class FailureDetector:
         elif before.state in {LinkState.SUSPECT, LinkState.SILENT} and sighting.state is LinkState.UP:
             self._judge(before, now_ms)
             link.lapses_ended_ms[manager] = now_ms
+        if sighting.state is not LinkState.CLOSED:
+            link.just_closed_ms.pop(manager, None)
+        elif before is None or before.state in _RUNNING:
+            link.just_closed_ms[manager] = now_ms
         link.sightings[manager] = sighting
         if sighting.report is not None and sighting.state in _RUNNING:
             self.hear_report(ManagerProcess(manager=manager, process_id=sighting.process_id), sighting.report, now_ms)

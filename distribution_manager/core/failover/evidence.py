@@ -8,6 +8,7 @@ from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import ManagerProcess, ReplicaId, ShardRecord
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.failover.decision import Candidate, Health, quorum_delay_ms, would_be_replaced
+from distribution_manager.core.queue_config.shard_layout import is_asynchronous
 from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.link_reports import DOWN_MS, SILENT, SLOW_DISK
@@ -16,10 +17,17 @@ DISTANCE_MS_MAX = 500
 """No round trip between two cloud regions takes longer."""
 
 
+def may_lose_sends(env: Environment, shard: ShardKey) -> bool:
+    """Whether a takeover of the shard may lose acknowledged sends."""
+    queue = env.directory.metadata(shard)
+    return queue is None or is_asynchronous(queue)
+
+
 def health_of(env: Environment, shard: ShardKey, record: ShardRecord, process: ManagerProcess) -> Health:
     links, now_ms = env.links, env.now.monotonic_ms
     suspected = links.suspected(record, process, now_ms)
-    gone = suspected and process != env.me and links.owner_gone(record, process, now_ms)
+    may_be_gone = suspected and process != env.me
+    gone = may_be_gone and links.owner_gone(record, process, now_ms, is_patient=may_lose_sends(env, shard))
     if env.version < versions.PROBES:
         return Health(0, suspected, gone)
     impaired = links.report_of(process).impaired

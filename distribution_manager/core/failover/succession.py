@@ -11,9 +11,8 @@ from __future__ import annotations
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.failover.decision import Failure, decide
-from distribution_manager.core.failover.evidence import candidacy, health_of
+from distribution_manager.core.failover.evidence import candidacy, health_of, may_lose_sends
 from distribution_manager.core.limits import CLAIM_REPLICAS_MIN
-from distribution_manager.core.queue_config.shard_layout import is_asynchronous
 from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Stale
@@ -25,8 +24,7 @@ def can_be_claimed(env: Environment, record: ShardRecord) -> bool:
 
 def may_be_taken_in_doubt(env: Environment, shard: ShardKey, record: ShardRecord) -> bool:
     """Whether a needless takeover is quick and loses nothing."""
-    queue = env.directory.metadata(shard)
-    return can_be_claimed(env, record) and queue is not None and not is_asynchronous(queue)
+    return can_be_claimed(env, record) and not may_lose_sends(env, shard)
 
 
 def may_have_successor(env: Environment, record: ShardRecord) -> bool:

@@ -26,6 +26,13 @@ ASYNC_MUTATIONS = (
         "calm-async",
     ),
     _fault("a closed shard acknowledges", f"{NODE}/machine/machine.py", "or state.queue.closed or", "or"),
+    _fault(
+        "a reset connection counts at once",
+        f"{MANAGER}/failover/evidence.py",
+        "is_patient=may_lose_sends(env, shard)",
+        "is_patient=False",
+        "swarm",
+    ),
     _fault("a cut is not counted", f"{NODE}/replica.py", "queue, cut,", "queue, cut[1:],"),
     _fault("a deleted log is not counted", f"{NODE}/replica.py", "if item.entry.epoch < epoch]", "if False]"),
     _fault("all entries are counted", f"{NODE}/async_losses.py", " if entry.first_node == self._node", ""),

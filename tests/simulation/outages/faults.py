@@ -57,6 +57,21 @@ class OutageFaults(RareFaults):
     def _region_dark(self, random: Random, fault: Fault) -> Undo:
         return self._cut(self._ways_of_region(random, fault))
 
+    def _region_reset(self, random: Random, fault: Fault) -> Undo:
+        """The region's gateway restarts."""
+        return self._reset_and_cut(self._ways_of_region(random, fault))
+
+    def _owner_reset(self, random: Random, fault: Fault) -> Undo:
+        """The owner's connections to all nodes break, while other managers still reach it."""
+        owner = self._owner(random, fault).name
+        return self._reset_and_cut([way for node in self.world.nodes for way in ((owner, node), (node, owner))])
+
+    def _reset_and_cut(self, ways: Ways) -> Undo:
+        for connection in self.world.network.connections.values():
+            if (connection.dialler.name, connection.listener.name) in ways:
+                connection.reset()
+        return self._cut(ways)
+
     def _region_deaf(self, random: Random, fault: Fault) -> Undo:
         region = self._owner(random, fault).region
         return self._cut(self._ways(lambda _, target: target == region))

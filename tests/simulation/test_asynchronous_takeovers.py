@@ -1,0 +1,47 @@
+"""P10: an asynchronous queue keeps its owner through a short outage of any kind, and leaves it in a long one."""
+
+from __future__ import annotations
+
+import pytest
+
+from distribution_manager.core.failover import evidence
+from tests.cluster.loop import MS
+from tests.simulation.gray.matrix import Gray
+from tests.simulation.gray.world import ASYNCHRONOUS, GrayWorld
+from tests.simulation.outages.script import Script, fault
+
+
+def moves_ms(kind, lasts_s, **plan):
+    """How long after the fault's beginning each takeover came."""
+    world = Script(fault(kind, lasts_s), think_us=400 * MS, **plan)
+    return [(one.at_us - world.history.faults[0].began_us) // MS for one in world.history.takeovers]
+
+
+@pytest.mark.parametrize("kind", ["region_reset", "owner_reset", "region_dark"])
+def test_a_short_outage_moves_nothing(kind):
+    assert moves_ms(kind, 0.5, **ASYNCHRONOUS) == []
+
+
+@pytest.mark.parametrize("kind", ["region_reset", "owner_reset", "region_killed"])
+def test_a_long_outage_moves_the_queue_after_the_promised_time(kind):
+    assert 1_500 <= moves_ms(kind, 3, **ASYNCHRONOUS)[0] < 2_200
+
+
+def test_a_synchronous_queue_does_not_wait():
+    assert moves_ms("region_reset", 0.5)[0] < 300
+
+
+def test_the_checker_sees_a_hasty_takeover(monkeypatch):
+    monkeypatch.setattr(evidence, "may_lose_sends", lambda *_: False)
+    with pytest.raises(AssertionError, match=r"P10.*had a quorum"):
+        moves_ms("region_reset", 0.5, **ASYNCHRONOUS)
+
+
+def test_an_owner_that_reaches_only_the_nodes_stays():
+    """It has lost its lease, and nodes relay the other managers' requests."""
+    members = GrayWorld().members.by_region.values()
+    others = ["mb", "mc", *(member.name for member in members)]
+    ways = tuple(way for other in others for way in (("ma", other), (other, "ma")))
+    world = GrayWorld(Gray("cut", ways=ways), held_s=10, **ASYNCHRONOUS)
+    assert world.run().violations == []
+    assert [one for one in world.history.takeovers if not one.offered] == []
