@@ -14,6 +14,7 @@ import gc
 from collections.abc import Callable
 
 from shadowq.protocol.limits import MIB
+from shadowq.runtime.memory_limits import MemoryLimits
 from shadowq.runtime.resident_memory import resident_bytes
 
 YOUNG_OBJECTS_MAX = 10_000
@@ -28,6 +29,8 @@ COLLECTIONS_PER_COUNT = 128
 """Frozen objects are counted at most once in so many full collections, because counting walks them too."""
 POSTPONED_OBJECTS_MAX = 500_000
 POSTPONED_RESIDENT_BYTES_MAX = 512 * MIB
+POSTPONED_FREE_BYTES_MIN = 256 * MIB
+"""Collections are postponed only while every enclosing cgroup, and the machine, has this much memory left."""
 
 
 class GcPauses:
@@ -49,6 +52,7 @@ class GcPauses:
         """No fewer than are frozen: those that have died since the last count are among them."""
         self._unfrozen = True
         self._threshold = gc.get_threshold()
+        self._limits = MemoryLimits()
 
     def start(self) -> None:
         """Call this before the process loads its data."""
@@ -64,6 +68,7 @@ class GcPauses:
     def postpone(self, is_crowded: bool) -> None:
         """To be called regularly. A collection would walk thousands of waiting calls, which end by themselves."""
         postpones = is_crowded and 0 < resident_bytes() < POSTPONED_RESIDENT_BYTES_MAX
+        postpones = postpones and all(limit.free_bytes >= POSTPONED_FREE_BYTES_MIN for limit in self._limits.read())
         gc.set_threshold(POSTPONED_OBJECTS_MAX if postpones else YOUNG_OBJECTS_MAX)
 
     def _on_collection(self, phase: str, info: dict[str, int]) -> None:

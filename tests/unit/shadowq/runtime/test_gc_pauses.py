@@ -8,7 +8,9 @@ from collections.abc import Iterator
 
 import pytest
 
+from shadowq.protocol.limits import MIB
 from shadowq.runtime.gc_pauses import POSTPONED_RESIDENT_BYTES_MAX, YOUNG_OBJECTS_MAX, GcPauses
+from shadowq.runtime.memory_limits import MemoryLimit, MemoryLimits
 
 
 class Ring:
@@ -83,12 +85,21 @@ def test_no_collection_of_a_growing_process_meets_many_objects() -> None:
 
 
 @pytest.mark.parametrize(
-    ("is_crowded", "resident_bytes", "is_freed"),
-    [(True, 1, False), (False, 1, True), (True, POSTPONED_RESIDENT_BYTES_MAX, True), (True, 0, True)],
+    ("is_crowded", "resident_bytes", "cgroup_mib", "is_freed"),
+    [
+        (True, 1, 2048, False),
+        (False, 1, 2048, True),
+        (True, POSTPONED_RESIDENT_BYTES_MAX, 2048, True),
+        (True, 0, 2048, True),
+        (True, 100 * MIB, 400, False),
+        (True, 300 * MIB, 400, True),
+    ],
 )
 def test_overload_postpones_collections_while_memory_is_known_to_allow_it(
-    gc_pauses, monkeypatch, is_crowded, resident_bytes, is_freed
+    gc_pauses, monkeypatch, *, is_crowded, resident_bytes, cgroup_mib, is_freed
 ):
+    limits = [MemoryLimit("", mib * MIB, mib * MIB - resident_bytes) for mib in (cgroup_mib, 8192)]
+    monkeypatch.setattr(MemoryLimits, "read", lambda _: limits)
     monkeypatch.setattr("shadowq.runtime.gc_pauses.resident_bytes", lambda: resident_bytes)
     gc_pauses.postpone(is_crowded)
     gone = weakref.ref(Ring())
