@@ -10,10 +10,12 @@ Invariants: at most one incomplete frame is held, of at most FRAME_BYTES_MAX, an
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import socket as sockets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import cache
 from struct import Struct
 
 from aiohttp import WSCloseCode, web
@@ -192,8 +194,19 @@ def set_congestion_control(transport: asyncio.Transport) -> None:
     """Where the system lacks or forbids it, its own choice stays."""
     connection, option = transport.get_extra_info("socket"), getattr(sockets, "TCP_CONGESTION", None)
     if connection is not None and option is not None:
-        with suppress(OSError):
+        try:
             connection.setsockopt(sockets.IPPROTO_TCP, option, CONGESTION_CONTROL)
+        except OSError as error:
+            if error.errno in {errno.EPERM, errno.ENOENT}:  # Other errors concern only this connection.
+                _warn_once_of_congestion_control()
+
+
+@cache
+def _warn_once_of_congestion_control() -> None:
+    log.warning(
+        "this process may not choose TCP CUBIC, so busy links may be slower: add cubic to the sysctl "
+        "net.ipv4.tcp_allowed_congestion_control"
+    )
 
 
 def _content_start(data: bytes) -> int:

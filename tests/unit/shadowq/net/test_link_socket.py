@@ -3,18 +3,27 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import random
 import socket as sockets
 import sys
 from collections.abc import AsyncIterator
 from functools import partial
+from unittest.mock import Mock
 
 import aiohttp
 import pytest
 from aiohttp import web
 
 from shadowq.net.link_listener import BoundedRunner
-from shadowq.net.link_socket import LinkSocket, _content_start, accept_link, take_frame
+from shadowq.net.link_socket import (
+    LinkSocket,
+    _content_start,
+    _warn_once_of_congestion_control,
+    accept_link,
+    set_congestion_control,
+    take_frame,
+)
 from shadowq.protocol.errors import ProtocolError
 
 
@@ -103,3 +112,13 @@ async def test_a_link_chooses_its_congestion_control_if_it_may(monkeypatch, want
         assert ours.getsockopt(sockets.IPPROTO_TCP, sockets.TCP_CONGESTION, 16).rstrip(b"\0") == used
         transport.close()
         await link.read(len)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="TCP_CONGESTION")
+@pytest.mark.parametrize(("code", "warnings"), [(0, 0), (errno.EPERM, 1), (errno.ENOENT, 1), (errno.EBADF, 0)])
+def test_a_process_that_may_not_choose_cubic_warns_once(caplog, code: int, warnings: int) -> None:
+    _warn_once_of_congestion_control.cache_clear()
+    for transport in Mock(), Mock():
+        transport.get_extra_info("socket").setsockopt.side_effect = OSError(code, "") if code else None
+        set_congestion_control(transport)
+    assert caplog.text.count("tcp_allowed_congestion_control") == warnings
