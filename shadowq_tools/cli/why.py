@@ -5,6 +5,8 @@ acknowledged when a quorum has it on disk. So two numbers make its time: the way
 of the fastest quorum. Both are computed from round trips and from the times of writes, as managers and nodes measure
 them. An asynchronous queue waits for the nearest replica instead. Clients' own way to their manager is not in them.
 A shadow in the client's region may answer as soon as it and the owner's node have written.
+These estimates lack the time that sends wait for a busy resource. So the queue's real sends are timed as well, and no
+estimate is shown if they contradict it, or if anything is saturated.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ import argparse
 import math
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import Any, Final, cast
 
 import msgspec
@@ -22,9 +25,10 @@ from shadowq.admin import routes
 from shadowq.admin.checkup import NodeCheckup
 from shadowq.admin.placement import LinkRow
 from shadowq.admin.status import Availability, is_behind
-from shadowq.client.admin import ClusterError
+from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.text.terminal import FAILED
 from shadowq_tools import verdict_texts
+from shadowq_tools.cli import saturation_texts
 from shadowq_tools.cli.arguments import add_local_command, print_result, whole_number
 from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
 from shadowq_tools.cli.doctor import finding_text, look_twice
@@ -36,6 +40,8 @@ from shadowq_tools.local_cluster.status import ShardOfQueue, shard_of, table
 
 NEAR_MS: Final = 10.0
 """Nothing is to be gained where a send takes less."""
+ESTIMATE_FACTOR_MAX: Final = 2.0
+"""Real sends contradict the estimates if they take longer than this many times the highest one, plus NEAR_MS."""
 NO_VOTE: Final = "no vote yet"
 """The state of a replica whose store is new, or was set back."""
 
@@ -58,6 +64,7 @@ class Why(msgspec.Struct, frozen=True):
     """``to_owner_ms``: by region. ``replicas``: the quickest first; the last of a quorum is ``decides``.
 
     In an ``asynchronous`` queue the nearest one decides. ``shard``: None if the queue has only one.
+    ``measured_send_ms``: the mean of real sends, over all regions and shards; None if none was timed.
     """
 
     queue: str
@@ -69,6 +76,8 @@ class Why(msgspec.Struct, frozen=True):
     advice: str
     asynchronous: bool
     shard: int | None
+    measured_send_ms: float | None = None
+    estimates_hold: bool = True
 
     def send_ms(self, region: str) -> float:
         assert self.decides is not None
@@ -103,9 +112,20 @@ def run_why(options: argparse.Namespace) -> int:
     writes = write_times(_nodes(before or now), _nodes(now))
     number = options.shard if len(queue["shards"]) > 1 else None
     shard = shard_of(queue, options.shard)
-    found = explain(shard, latencies.result()["ways"], writes, clients, number)
+    measured_ms = _measure_send_ms(admin, name) if before else None  # In an outage, a quick answer matters more.
+    saturations = now.status.get("saturations", [])
+    found = explain(
+        shard,
+        latencies.result()["ways"],
+        writes,
+        clients,
+        number,
+        measured_ms=measured_ms,
+        is_saturated=bool(saturations),
+    )
     reached, own = limits(now), [*(troubles(before, now) if before else ()), *own_limits(queue)]
     blocks = [_text(found), *(f"a limit may add to this: {finding_text(limit)}" for limit in reached)]
+    blocks += [saturation_texts.problem(row) for row in saturations if not row["overloaded"]]
     if queue.get("verdict") != queue["shards"][options.shard].get("verdict"):
         blocks += [f"On another shard, {text}" for text in verdict_texts.paragraphs(now.status)]
     report = msgspec.to_builtins(found) | {"limits": [limit._asdict() for limit in reached]}
@@ -113,6 +133,13 @@ def run_why(options: argparse.Namespace) -> int:
     report |= {"findings": [finding._asdict() for finding in own], "verdict": queue.get("verdict")}
     print_result(options, report, "\n\n".join([*blocks, *map(finding_text, own), *age]))
     return 0 if found.decides else FAILED
+
+
+def _measure_send_ms(admin: AdminClient, queue: str) -> float | None:
+    with suppress(ClusterError):
+        rows = admin.call(routes.ACTIVITY({"queues": queue}))["queues"]
+        return next((row["send_ms"] for row in rows if row["name"] == queue), None)
+    return None
 
 
 def _nodes(look: Look) -> list[NodeCheckup]:
@@ -139,6 +166,9 @@ def explain(
     writes: dict[str, float],
     clients: dict[str, float],
     shard: int | None = None,
+    *,
+    measured_ms: float | None = None,
+    is_saturated: bool = False,
 ) -> Why:
     """``queue``: its status. ``ways``: all links that are measured. ``clients``: the share of each region."""
     owner = queue["owner"] or ""
@@ -166,7 +196,10 @@ def explain(
     asynchronous = queue.get("asynchronous", False)
     if decides is not None and asynchronous:
         decides = min(well, key=lambda replica: replica.round_trip_ms)
-    found = Why(queue["name"], owner, to_owner, clients, replicas, decides, "", asynchronous, shard)
+    found = Why(queue["name"], owner, to_owner, clients, replicas, decides, "", asynchronous, shard, measured_ms)
+    highest_ms = max((found.send_ms(region) for region in to_owner if decides), default=math.inf)
+    if is_saturated or (measured_ms or 0.0) > ESTIMATE_FACTOR_MAX * highest_ms + NEAR_MS:
+        found = msgspec.structs.replace(found, estimates_hold=False)
     trouble = verdict_texts.paragraphs({"verdicts": [{**verdict, "count": 1, "queues": [queue["name"]]}]})
     return msgspec.structs.replace(found, advice=trouble[0] if trouble else _advice(found, home))
 
@@ -180,6 +213,11 @@ def _advice(why: Why, home: str) -> str:
     away = ", ".join(replica.node for replica in why.replicas if replica.state == "unreachable")
     if (decides := why.decides) is None:
         return "too few replicas have reported their times: try again soon, or see shadowq doctor"
+    if not why.estimates_hold:
+        return (
+            "cannot tell which part is the longest: round trips do not show the wait for a busy link, CPU or disk, "
+            "nor the transfer of large messages. See shadowq top"
+        )
     slower = (region for region in why.to_owner_ms if why.send_ms(region) >= why.send_ms(home) + NEAR_MS)
     shares = {region: why.clients.get(region, 0.0) * why.to_owner_ms[region] for region in slower}
     region = max(shares, key=shares.__getitem__, default="")
@@ -224,12 +262,19 @@ def _text(why: Why) -> str:
     blocks = [table(["", "REPLICA", "REGION", "ROUND TRIP", "DISK"], stored)]
     if decides is not None:
         rows = [
-            [region, f"{why.clients.get(region, 0.0):.0%}", f"{ms:.1f}", f"{why.send_ms(region):.1f}"]
+            [
+                region,
+                f"{why.clients.get(region, 0.0):.0%}",
+                f"{ms:.1f}",
+                f"{why.send_ms(region):.1f}" if why.estimates_hold else "unknown",
+            ]
             for region, ms in sorted(why.to_owner_ms.items(), key=lambda item: item[1])
         ]
         role = "writes first (Acknowledge=first)" if why.asynchronous else "completes the quorum"
         blocks.append(f"times in ms; * {role} for the owner")
         blocks.append(table(["CLIENTS IN", "SHARE", "TO THE OWNER", "A SEND TAKES"], rows))
+    if why.measured_send_ms is not None:
+        blocks.append(f"measured just now: the queue's accepted sends took {why.measured_send_ms:,.1f} ms on average")
     if why.shard is not None:
         blocks.append(
             f"This is only shard {why.shard}: --shard shows another. A send to a standard queue goes to the nearest "

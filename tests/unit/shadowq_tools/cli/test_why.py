@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from shadowq_tools.cli.why import Why, explain, write_times
+from shadowq_tools.cli.why import Why, _text, explain, write_times
 
 REGIONS = {"a": 1.0, "b": 40.0, "c": 90.0}
 """Round trips from the owner, m-a, to the region's node and manager."""
@@ -22,6 +22,7 @@ def look(
     writes: dict[str, float] | None = None,
     shard: int | None = None,
     asynchronous: bool = False,
+    **load: Any,
 ) -> Why:
     queue = {
         "name": "q",
@@ -41,7 +42,7 @@ def look(
         back = {"peer": "m-a", "peer_kind": "manager", "peer_region": "a"}
         if name != "a":
             ways.append({"manager": f"m-{name}", "region": name, "round_trip_ms": round_trip_ms} | back)
-    return explain(queue, ways, writes or {}, {clients: 1.0}, shard)
+    return explain(queue, ways, writes or {}, {clients: 1.0}, shard, **load)
 
 
 @pytest.mark.parametrize(
@@ -62,6 +63,7 @@ def look(
         (look(away="bc"), None, "queue q cannot be used: no quorum\n    Bring them back."),
         (look(new="b"), "n-c", "the hop to n-c in c"),
         (look(new="b", away="c"), None, "cannot be used"),
+        (look(away="bc", is_saturated=True, measured_ms=900.0), None, "cannot be used"),
         (look(owner=None), None, "no manager owns this queue now"),
     ],
 )
@@ -100,3 +102,13 @@ def test_disks_are_judged_by_what_they_do_now() -> None:
 def test_replicas_that_are_not_measured_yet_are_no_outage() -> None:
     queue = {"name": "q", "owner": "m-a", "replicas": [{"node": name, "state": "up", "lag": 0} for name in "abc"]}
     assert "m-a has not reported its round trips" in explain(queue, [], {}, {}).advice
+
+
+@pytest.mark.parametrize(
+    ("measured_ms", "is_saturated", "holds"),
+    [(None, False, True), (120.0, False, True), (900.0, False, False), (900.0, True, False), (None, True, False)],
+)
+def test_no_estimate_is_shown_while_sends_wait(measured_ms: float | None, is_saturated: bool, holds: bool) -> None:
+    text = _text(look(measured_ms=measured_ms, is_saturated=is_saturated))
+    assert ("91.0" in text) == ("the longest part is" in text) == ("cannot tell" not in text) == holds
+    assert (f"sends took {measured_ms} ms" in text) == (measured_ms is not None)
