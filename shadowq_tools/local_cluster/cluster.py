@@ -35,7 +35,14 @@ from shadowq_tools.local_cluster.darkness import SHADES, dark_regions, set_dark
 from shadowq_tools.local_cluster.distances import Distances
 from shadowq_tools.local_cluster.etcd_members import admit, check_survivor, restore_alone
 from shadowq_tools.local_cluster.latency_relay import RelayedLink, plan_of, write_plan
-from shadowq_tools.local_cluster.plan import add_region, add_stream_ports, claim_ports, plan, remove_region
+from shadowq_tools.local_cluster.plan import (
+    add_region,
+    add_stream_ports,
+    check_new_region,
+    claim_ports,
+    plan,
+    remove_region,
+)
 from shadowq_tools.local_cluster.processes import (
     POLL_S,
     ProcessState,
@@ -280,7 +287,7 @@ class LocalCluster:
         """
         if not any(self._pid(name) for name in self.names):
             raise ClusterError(f"{self.data_dir} is not running: start it with: shadowq up --data {self.data_dir}")
-        add_region(copy.deepcopy(self.state), region)  # refuses a wrong name here, where people see the error
+        check_new_region(self.state, region)  # refuses a wrong name here, where people see the error
         self._execute(ControlRequest("add", region), timeout_s)
         if region not in self.regions:
             raise ClusterError(f"{region} could not be added: look at the output of shadowq up for {self.data_dir}")

@@ -1,9 +1,10 @@
 """The processes of a local cluster, and their ports.
 
 Model: names and ports are chosen at the first start and stored. Clients know the managers' client ports, so these never
-change: it is an error if one is taken. Any other port is replaced if another program has taken it.
+change: it is an error if one is taken. Any other port is replaced if another program has taken or reserved it.
 etcd's members are chosen at the first start too, and stay when regions come and go. They store the relay's ports at
 which they reach each other, so these never change either.
+A reservation does not block a port that cannot change: its holder is usually the process that chose it for the cluster.
 """
 
 from __future__ import annotations
@@ -68,15 +69,20 @@ def _again(
     return stored
 
 
-def add_region(state: ClusterState, region: str) -> list[str]:
-    """Adds a node and a manager in a new region, and returns their names. Raises ClusterError."""
+def check_new_region(state: ClusterState, region: str) -> None:
+    """Raises ClusterError."""
     if region in state.regions:
         raise ClusterError(f"{region} is in this cluster already: choose another name")
     _check_regions([*state.regions, region])
+
+
+def add_region(state: ClusterState, region: str) -> list[str]:
+    """Adds a node and a manager in a new region, and returns their names. Raises ClusterError."""
+    check_new_region(state, region)
     taken = state.taken_ports
     next_port = max(member.ports["client"] for member in state.managers) + 1
     free = ports.free_ports(3, taken | {next_port})
-    client = next_port if next_port not in taken and ports.is_free(next_port) else free[0]
+    client = next_port if next_port not in taken and ports.claim(next_port) else free[0]
     node = Member(f"node-{region}", "node", region, {"link": free[1]}, joins=True)
     manager = Member(f"manager-{region}", "manager", region, {"client": client, "link": free[2]})
     state.regions.append(region)
@@ -110,20 +116,20 @@ def add_stream_ports(state: ClusterState) -> None:
 
 
 def claim_ports(state: ClusterState) -> None:
-    """Replaces ports that are taken. Raises ClusterError if a manager's client port is taken."""
+    """Replaces ports that are taken or reserved. Raises ClusterError if a manager's client port is taken."""
     clients = [member.ports["client"] for member in state.managers]
     for port in clients:
-        if not ports.is_free(port):
+        if not (ports.claim(port) or ports.is_free(port)):
             wanted = "another one" if len(clients) == 1 else f"{len(clients)} free ones in a row"
             raise ClusterError(f"port {port} is taken: choose {wanted} with --port")
     for member in state.members.values():
         for name, port in member.ports.items():
-            if port in clients or (port and ports.is_free(port)):
-                ports.reserve(port)
+            if (member.kind, name) == ("manager", "client") or (port and port not in clients and ports.claim(port)):
                 continue
-            if member.kind == "relay" and name.endswith(":peer"):
+            if member.kind != "relay" or not name.endswith(":peer"):
+                member.ports[name] = ports.free_ports(1, state.taken_ports)[0]
+            elif port in clients or not ports.is_free(port):
                 raise ClusterError(f"port {port} is taken, and etcd's members need it: end the program that has it")
-            member.ports[name] = ports.free_ports(1, state.taken_ports)[0]
 
 
 def _plan_relay(state: ClusterState) -> None:
