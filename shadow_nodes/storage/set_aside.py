@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from shadow_nodes.core.async_losses import Losses
 from shadow_nodes.core.integrity.checked_store import ENTRY, CheckedStore
-from shadow_nodes.core.integrity.mending import damaged_entry, position_of, sent_in, stored_entry, stored_row
+from shadow_nodes.core.integrity.mending import damaged_entry, position_of, stored_entry, stored_row
 from shadow_nodes.core.integrity.merging import merged
 from shadow_nodes.core.log_index import LogIndex
 from shadow_nodes.core.machine.backlog.stored_content import whole
@@ -34,7 +34,17 @@ from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.opening import open_locked
 from shadowq.now import Now
 from shadowq.protocol.browsing import Found
-from shadowq.protocol.commands import Accept, Content, OutboxMessage, Received, ShardKey, decode_entry, encode
+from shadowq.protocol.commands import (
+    Accept,
+    Content,
+    Entry,
+    OutboxMessage,
+    Received,
+    Send,
+    ShardKey,
+    decode_entry,
+    encode,
+)
 from shadowq.protocol.damage import is_lost, lost_content
 from shadowq.protocol.errors import CorruptError, DamagedError, UnreadableError
 from shadowq.protocol.limits import APPEND_BYTES_MAX
@@ -105,10 +115,11 @@ def _messages_of(
     name, replayed_seq = queue_name(replica.machine.queue), replica.log.last.seq
     logged = cache(lambda: _logged_contents(related))
     place: Place | None = Place()
+    last_key = 0
     while place is not None:
         page = salvage(replica, checked, Salvage(shard, Cut(), place), Now(0, 0))
         for found, target in page.found:
-            message = found.message
+            message, last_key = found.message, max(last_key, found.message.key)
             if is_lost(message.content):
                 message = replace(message, content=logged().get(message.message_id, message.content))
             yield shard, name, replace(found, message=message), target
@@ -118,7 +129,8 @@ def _messages_of(
             f"shard {shard}: log entries {replayed_seq + 1} to {record.last.seq} cannot be replayed. Damaged ones"
             " are left out. The others' messages are exported, even if they were refused or deleted"
         )
-        yield from ((shard, name, Found(one, Phase.READY, 0), "") for one in _logged(record, newest, replayed_seq))
+        for key, one in enumerate(_logged(record, newest, replayed_seq), last_key + 1):  # An import sorts by key.
+            yield shard, name, Found(replace(one, key=key), Phase.READY, 0), ""
 
 
 def _replayed(record: ReplicaRecord, store: Store, up_to_seq: int) -> tuple[Replica, CheckedStore]:
@@ -147,10 +159,19 @@ def _logged(record: ReplicaRecord, store: Store, after_seq: int) -> Iterator[Rec
     while items := store.read_log(record.shard, after_seq, record.last.seq, APPEND_BYTES_MAX):
         after_seq = items[-1].seq
         for entry in (decode_entry(item.data) for item in items if item.data not in NOT_INTACT):
-            yield from (Received(0, 0, named, content, entry.unix_ms, 0, 0) for named, content in sent_in(entry))
-            for command in (operation.command for operation in entry.operations):
-                for one in command.messages if isinstance(command, Accept) else ():
-                    yield Received(0, 0, one.message_id, one.content, one.sent_ms, one.receives, 0, one.source)
+            yield from _brought_by(entry)
+
+
+def _brought_by(entry: Entry) -> Iterator[Received]:
+    for operation in entry.operations:
+        command, operation_id = operation.command, (entry.sessions[operation.session].id, operation.counter)
+        for index, content in enumerate(command.messages if isinstance(command, Send) else ()):
+            yield Received(0, 0, (*operation_id, index), content, entry.unix_ms, 0, 0)
+        for index, one in enumerate(command.messages if isinstance(command, Accept) else ()):
+            if one.redriven:
+                yield Received(0, 0, one.id_at_target(*operation_id, index), one.content, entry.unix_ms, 0, 0)
+            else:
+                yield Received(0, 0, one.message_id, one.content, one.sent_ms, one.receives, 0, one.source)
 
 
 class _Patched:

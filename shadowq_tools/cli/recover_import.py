@@ -30,6 +30,9 @@ NAME: Final = "shadowq.name"
 OF_SCHEDULES: Final = "shadowq.schedule"
 """Only a schedule may set attributes that begin like this."""
 
+_Place = tuple[bool, int, int, int]
+"""Sorts the messages: (is in an outbox, whose numbers are not the queue's; number; offset in the spool; size)."""
+
 
 class Line(msgspec.Struct):
     queue: str
@@ -57,13 +60,14 @@ class Line(msgspec.Struct):
 
 def import_files(admin: AdminClient, paths: list[Path]) -> tuple[int, int]:
     """Returns how many were sent, and how many were not. Bodies wait in a temporary file. Raises ConfigError."""
-    lanes: list[list[tuple[int, int, int]]] = [[] for _ in range(SENDERS)]
+    lanes: list[list[_Place]] = [[] for _ in range(SENDERS)]
     ended = Event()
     with TemporaryFile() as spool, ThreadPoolExecutor(SENDERS) as pool:
-        spooled, with_dependents = {}, set()
+        spooled, with_dependents = dict[tuple[str, str], tuple[int, _Place]](), set()
         for line in (line for path in paths for line in read_lines(path)):
-            place = line.number, spool.tell(), spool.write(msgspec.json.encode(line))
-            spooled[line.target, line.id] = hash(line.chain), place
+            place = bool(line.on_its_way_to), line.number, spool.tell(), spool.write(msgspec.json.encode(line))
+            name, copy = (line.target, line.id), (hash(line.chain), place)
+            spooled[name] = min(spooled.get(name, copy), copy)
             if line.dependencies:
                 with_dependents.add(line.target)
         for (target, _), (chain, place) in spooled.items():
@@ -71,8 +75,8 @@ def import_files(admin: AdminClient, paths: list[Path]) -> tuple[int, int]:
         spool.flush()
         admin = admin.without(admin.silent())
 
-        def send_lane(lane: list[tuple[int, int, int]]) -> int:
-            found = (os.pread(spool.fileno(), size, at) for _, at, size in sorted(lane) if not ended.is_set())
+        def send_lane(lane: list[_Place]) -> int:
+            found = (os.pread(spool.fileno(), size, at) for *_, at, size in sorted(lane) if not ended.is_set())
             return _send(admin, (msgspec.json.decode(data, type=Line) for data in found))
 
         try:
