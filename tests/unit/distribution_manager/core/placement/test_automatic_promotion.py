@@ -18,8 +18,14 @@ from distribution_manager.core.cluster.records import (
     region_drain_key,
 )
 from distribution_manager.core.cluster.transactions import Remove, Transaction
-from distribution_manager.core.placement.automatic_promotion import FOLLOW_AFTER, FOLLOW_INTERVAL_MS
+from distribution_manager.core.placement.automatic_promotion import (
+    FOLLOW_AFTER,
+    FOLLOW_INTERVAL_MS,
+    _nearer_under_load,
+    nearer,
+)
 from distribution_manager.core.placement.load_signals import Thresholds
+from distribution_manager.core.placement.placement import Site, rank_primaries
 from shadowq.protocol.node_messages import Append
 from tests.cluster.cluster import SHARD
 from tests.cluster.promotion_world import QUICK, PromotionWorld
@@ -54,6 +60,26 @@ def test_a_load_over_the_threshold_moves_a_queue_even_if_a_shadow_answers_its_cl
     world = PromotionWorld(one_way_ms=8)
     world.drive("b", 20_000, steady(100))
     assert [(was, now, cause) for _, was, now, cause in world.promotions] == [("a", "b", "load")]
+
+
+class _WithRegionBesideA:
+    """Region d has clients, but no replica."""
+
+    def round_trip_ms(self, region: str, other: str) -> float:
+        return 0 if region == other else 2 if {region, other} == {"a", "d"} else 100
+
+
+def test_load_makes_no_move_that_the_clients_or_the_same_load_would_undo() -> None:
+    """With 60 % of the clients, b would forward less. But a answers sooner, since b's shadow saves a round trip."""
+    sites, moves = [Site(name, name) for name in "abc"], set()
+    for percent in range(0, 101, 5):
+        ranked = rank_primaries(sites, "abc", _WithRegionBesideA(), {"b": percent, "d": 100 - percent})
+        for here, there in itertools.permutations(ranked, 2):
+            if _nearer_under_load(here, there):
+                assert not nearer(there, here)
+                assert not _nearer_under_load(there, here)
+                moves.add((percent, here.regions[0], there.regions[0]))
+    assert {(60, "b", "a"), (80, "a", "b")} <= moves
 
 
 def test_a_short_spike_causes_no_promotion() -> None:
