@@ -1,7 +1,9 @@
-"""One cluster of real processes for all of tests/conformance, and boto3 clients in both protocols.
+"""A cluster of real processes and a ``shadowq dev`` for tests/conformance, and boto3 clients in both protocols.
 
 Model: tests create queues through the manager of the first region, which becomes their owner. All other calls go to the
 manager of the second region, which forwards them. ``bench`` creates queues and returns the second manager's URLs.
+Each test with ``bench`` also runs against ``shadowq dev``. It may ask ``is_dev`` only for a difference that docs/dev.md
+lists.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ import botocore.session
 import pytest
 from botocore.config import Config
 
+from shadowq_dev.testing import ShadowQ
 from shadowq_tools.drills import faults
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
@@ -42,14 +45,15 @@ class Bench:
 
     names = (f"q{number}" for number in itertools.count())
 
-    def __init__(self, cluster: LocalCluster, sqs: Any, owner: Any) -> None:
+    def __init__(self, cluster: LocalCluster | None, sqs: Any, owner: Any) -> None:
         self.cluster = cluster
+        self.is_dev = cluster is None
         self.sqs = sqs
         self.owner = owner
 
     @property
     def endpoint(self) -> str:
-        return self.cluster.endpoints[CLIENT_REGION]
+        return str(self.sqs.meta.endpoint_url)
 
     @property
     def protocol(self) -> str:
@@ -117,20 +121,24 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
 
 
 @pytest.fixture(scope="session")
-def benches(cluster: LocalCluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Bench]]:
-    """A Bench for each protocol, by the protocol's name."""
+def sdk_sessions(tmp_path_factory: pytest.TempPathFactory) -> dict[str, boto3.session.Session]:
     folder = tmp_path_factory.mktemp("botocore")
     write_query_model(folder)
     query = botocore.session.Session()
     query.set_config_variable("data_path", str(folder))
-    sessions = {
+    return {
         "json": boto3.session.Session(botocore_session=botocore.session.Session()),
         "query": boto3.session.Session(botocore_session=query),
     }
+
+
+def _benches(
+    sessions: dict[str, boto3.session.Session], cluster: LocalCluster | None, endpoints: dict[str, str]
+) -> Iterator[dict[str, Bench]]:
     with contextlib.ExitStack() as stack:
 
         def client(protocol: str, region: str) -> Any:
-            return stack.enter_context(contextlib.closing(make_client(sessions[protocol], cluster.endpoints[region])))
+            return stack.enter_context(contextlib.closing(make_client(sessions[protocol], endpoints[region])))
 
         owner = client("json", OWNER_REGION)
         made = {protocol: Bench(cluster, client(protocol, CLIENT_REGION), owner) for protocol in PROTOCOLS}
@@ -138,6 +146,25 @@ def benches(cluster: LocalCluster, tmp_path_factory: pytest.TempPathFactory) -> 
         yield made
 
 
+@pytest.fixture(scope="session")
+def benches(cluster: LocalCluster, sdk_sessions: dict[str, boto3.session.Session]) -> Iterator[dict[str, Bench]]:
+    """A Bench of the cluster for each protocol, by the protocol's name."""
+    yield from _benches(sdk_sessions, cluster, cluster.endpoints)
+
+
+@pytest.fixture(scope="module")
+def dev_benches(sdk_sessions: dict[str, boto3.session.Session]) -> Iterator[dict[str, Bench]]:
+    """The server ends with each file, because its thread would disturb other tests of this process."""
+    with ShadowQ() as dev:
+        yield from _benches(sdk_sessions, None, dict.fromkeys((OWNER_REGION, CLIENT_REGION), dev.url))
+
+
+@pytest.fixture(params=["cluster", pytest.param("dev", marks=pytest.mark.slow)])
+def by_protocol(request: pytest.FixtureRequest) -> dict[str, Bench]:
+    """As ``benches``, once for the cluster and once for ``shadowq dev``."""
+    return request.getfixturevalue("dev_benches" if request.param == "dev" else "benches")
+
+
 @pytest.fixture(params=PROTOCOLS)
-def bench(benches: dict[str, Bench], request: pytest.FixtureRequest) -> Bench:
-    return benches[request.param]
+def bench(by_protocol: dict[str, Bench], request: pytest.FixtureRequest) -> Bench:
+    return by_protocol[request.param]

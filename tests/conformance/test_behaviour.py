@@ -53,8 +53,8 @@ def test_one_message_through_its_life(bench: Bench) -> None:
     assert counts(bench, url) == (0, 0, 0)
 
 
-def test_handles_and_protocols_are_interchangeable(benches: dict[str, Bench]) -> None:
-    one, other = benches["json"], benches["query"]
+def test_handles_and_protocols_are_interchangeable(by_protocol: dict[str, Bench]) -> None:
+    one, other = by_protocol["json"], by_protocol["query"]
     url = one.queue()
     sent = one.sent(url, "é", MessageAttributes=ATTRIBUTES, MessageSystemAttributes=TRACE)
     message = other.received(url, MessageAttributeNames=["All"], MessageSystemAttributeNames=["All"])

@@ -102,9 +102,9 @@ def test_with_every_parameter(bench: Bench, operation: str) -> None:
 
 
 @pytest.mark.parametrize("operation", WITH_RICH_ANSWERS)
-def test_both_protocols_answer_with_the_same_members(benches: dict[str, Bench], operation: str) -> None:
+def test_both_protocols_answer_with_the_same_members(by_protocol: dict[str, Bench], operation: str) -> None:
     paths = []
-    for bench in benches.values():
+    for bench in by_protocol.values():
         answer = getattr(bench.sqs, model.method_name(operation))(**EXAMPLES[operation](bench))
         answer.pop("ResponseMetadata")
         paths.append(model.used_paths(model.OPERATIONS[operation]["output"]["shape"], answer))
@@ -142,9 +142,9 @@ def test_an_entry_without_a_required_member(bench: Bench, operation: str, member
 
 
 @pytest.mark.parametrize(("operation", "member"), model.named(MEMBERS))
-def test_with_a_wrong_type(benches: dict[str, Bench], operation: str, member: str) -> None:
+def test_with_a_wrong_type(by_protocol: dict[str, Bench], operation: str, member: str) -> None:
     """The call is refused as the client's error, before the queue is looked up."""
-    bench = benches["json"]
+    bench = by_protocol["json"]
     kind = model.SHAPES[model.input_members(operation)[member]]["type"]
     body = json.dumps({"QueueUrl": f"{bench.endpoint}/000000000000/none", member: WRONG[kind]})
     headers = {"X-Amz-Target": f"AmazonSQS.{operation}", "Content-Type": "application/x-amz-json-1.0"}
@@ -154,8 +154,8 @@ def test_with_a_wrong_type(benches: dict[str, Bench], operation: str, member: st
 
 
 @pytest.mark.parametrize(("operation", "member"), model.named(NUMBERS))
-def test_with_text_instead_of_a_number(benches: dict[str, Bench], operation: str, member: str) -> None:
-    bench = benches["query"]
+def test_with_text_instead_of_a_number(by_protocol: dict[str, Bench], operation: str, member: str) -> None:
+    bench = by_protocol["query"]
     parameters = {**EXAMPLES[operation](bench), member: "12x"}
     with pytest.raises(ClientError, match=member) as caught:
         getattr(bench.sqs, model.method_name(operation))(**parameters)
@@ -185,10 +185,10 @@ def test_an_operation_that_does_not_exist(bench: Bench) -> None:
     assert status == 400
 
 
-def test_another_version_of_the_api(benches: dict[str, Bench]) -> None:
+def test_another_version_of_the_api(by_protocol: dict[str, Bench]) -> None:
     """https://docs.aws.amazon.com/AWSSimpleQueueService/latest/APIReference/CommonParameters.html"""
     headers = {"Content-Type": "application/x-www-form-urlencoded"}
     for version, expected in (("", 200), ("&Version=2012-11-05", 200), ("&Version=2009-02-01", 400)):
-        status, answer = post(benches["query"].endpoint, f"Action=ListQueues{version}", headers)
+        status, answer = post(by_protocol["query"].endpoint, f"Action=ListQueues{version}", headers)
         assert status == expected
         assert (b"<Code>NoSuchVersion</Code>" in answer) == (expected == 400)
