@@ -7,8 +7,6 @@
 - ``POST /_shadowq/advance?seconds=...`` makes time pass at once.
 - ``POST /_shadowq/reset`` deletes all queues, and makes the declared ones again.
 - Tests also use LocalStack's ``/_localstack/health`` and ``/_localstack/state/reset``, and moto's ``/moto-api/reset``.
-
-Requests that are signed for STS go to sts.py.
 """
 
 from __future__ import annotations
@@ -28,7 +26,6 @@ from shadowq_dev.account_region import Home, caller_home, home_in_url, queue_hom
 from shadowq_dev.clusters import Clusters
 from shadowq_dev.messages_page import MESSAGES, as_page, question_of, queue_name_of
 from shadowq_dev.settings import Settings
-from shadowq_dev.sts import answer_sts, is_for_sts
 
 SECONDS_MAX: Final = 366 * 24 * 3600
 """More than the longest retention."""
@@ -60,8 +57,6 @@ class Endpoint:
         return respond_after(self.handle(request), request, respond)
 
     async def handle(self, request: HttpRequest) -> HttpResponse:
-        if is_for_sts(request):
-            return answer_sts(request, self._caller(request).account)
         method = "GET" if request.method == "HEAD" else request.method
         page = self._pages.get((method, request.path.rstrip("/")))
         if page is not None:

@@ -21,6 +21,7 @@ IDEMPOTENT: Final = WITH_QUEUE_URLS | {
     "ChangeMessageVisibilityBatch",
     "DeleteMessage",
     "DeleteMessageBatch",
+    "GetCallerIdentity",
     "GetQueueAttributes",
     "ListMessageMoveTasks",
     "ListQueueTags",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.client
 import json
+from contextlib import closing
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -192,3 +193,14 @@ def test_another_version_of_the_api(by_protocol: dict[str, Bench]) -> None:
         status, answer = post(by_protocol["query"].endpoint, f"Action=ListQueues{version}", headers)
         assert status == expected
         assert (b"<Code>NoSuchVersion</Code>" in answer) == (expected == 400)
+
+
+def test_sts_says_who_calls(by_protocol: dict[str, Bench], sdk_sessions: dict[str, Any]) -> None:
+    key, account = {"aws_access_key_id": "any", "aws_secret_access_key": "any"}, "000000000000"
+    url = by_protocol["json"].endpoint
+    with closing(sdk_sessions["json"].client("sts", "us-east-1", endpoint_url=url, **key)) as sts:
+        caller = sts.get_caller_identity()
+        assert caller.pop("ResponseMetadata")["RequestId"]
+        assert caller == {"Account": account, "Arn": f"arn:aws:iam::{account}:root", "UserId": account}
+        with pytest.raises(ClientError, match="InvalidAction"):
+            sts.get_session_token()

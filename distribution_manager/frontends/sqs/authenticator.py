@@ -20,6 +20,7 @@ from distribution_manager.frontends.sqs.signature_v4 import (
     read_claim,
     read_session_token,
 )
+from distribution_manager.frontends.sqs.sts import STS, is_signed_for_sts
 
 if TYPE_CHECKING:
     from distribution_manager.access.temporary_credentials import RoleSessions, SessionKey
@@ -44,19 +45,19 @@ class SignatureAuthenticator:
 
         Raises SqsError; UnauthenticatedError; UnreadableValueError where the access key cannot be read.
         """
-        self._identify(request)
+        self._identify(request, STS if is_signed_for_sts(request) else SERVICE)
 
-    def authenticate(self, request: HttpRequest) -> Principal:
+    def authenticate(self, request: HttpRequest, service: str = SERVICE) -> Principal:
         """Raises SqsError; UnauthenticatedError; ThrottledError; UnreadableValueError."""
-        claim, key = self._identify(request)
+        claim, key = self._identify(request, service)
         check(claim, key.signing_keys, request)
         key.count_request(None if request.connection is None else request.connection.identity, self.monotonic_s())
         return key.principal
 
-    def _identify(self, request: HttpRequest) -> tuple[Claim, AccessKey | SessionKey]:
+    def _identify(self, request: HttpRequest, service: str) -> tuple[Claim, AccessKey | SessionKey]:
         """What the request says about its signature, and the access key that it names."""
         claim = read_claim(request.headers, request.query)
-        check_scope(claim, self.regions, SERVICE, self.now_s())
+        check_scope(claim, self.regions, service, self.now_s())
         key: AccessKey | SessionKey | None = None
         if self.sessions is not None and (token := read_session_token(request.headers, request.query)):
             key = self.sessions.find(claim.terms.access_key_id, token, self.now_s())

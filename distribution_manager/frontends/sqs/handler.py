@@ -34,6 +34,8 @@ from distribution_manager.frontends.sqs.errors import SqsError
 from distribution_manager.frontends.sqs.operation_table import OPERATIONS, ApiOperation
 from distribution_manager.frontends.sqs.request_bundling import Bundles, Bundling, Outcome
 from distribution_manager.frontends.sqs.responses import Observe, Responses, error_response
+from distribution_manager.frontends.sqs.signature_v4 import SERVICE
+from distribution_manager.frontends.sqs.sts import STS, caller_identity, is_signed_for_sts
 from distribution_manager.later import Later
 from distribution_manager.queues.errors import OverloadedError
 from distribution_manager.queues.service import QueueService
@@ -111,6 +113,9 @@ class SqsEndpoint:
         connection, has_turn = request.connection, False
         if connection is not None and connection.waited_s is not None:
             began_s, connection.waited_s, has_turn = began_s - connection.waited_s, None, True
+        if query and is_signed_for_sts(request):
+            respond(request, self._identify_caller(request, record, began_s))
+            return None
         try:
             if request.method not in ("GET", "POST"):
                 raise SqsError(errors.METHOD_NOT_ALLOWED, f"The HTTP method {request.method} is not supported.")
@@ -195,6 +200,16 @@ class SqsEndpoint:
         self._bundles.add(bundling, call)
         return None
 
+    def _identify_caller(self, request: HttpRequest, record: RequestRecord, began_s: float) -> HttpResponse:
+        try:
+            principal, _ = self._authenticate(request, STS)
+            record.key = principal.access_key_id
+            return caller_identity(request, principal, record)
+        except Exception as error:
+            return error_response(request, error, record)
+        finally:
+            self._end_without_call(record, time.perf_counter() - began_s)
+
     async def _assume_role(self, sts: WebIdentity, request: HttpRequest, record: RequestRecord) -> HttpResponse:
         began_s = time.perf_counter()
         try:
@@ -246,14 +261,14 @@ class SqsEndpoint:
         self._end_without_call(record, 0.0)
         return response
 
-    def _authenticate(self, request: HttpRequest) -> tuple[Principal, Mapping[str, str]]:
+    def _authenticate(self, request: HttpRequest, service: str = SERVICE) -> tuple[Principal, Mapping[str, str]]:
         """Who sent the request, and what policies may ask about it."""
         self._queues.check_ready()
         if self._authenticator is None:
             if request.is_from_web_page:  # any page on the internet can reach its reader's loopback addresses
                 raise SqsError(errors.ACCESS_DENIED, "Web pages may not call an endpoint that needs no signatures.")
             return self._everyone, _NO_CONDITIONS
-        return self._authenticator.authenticate(request), condition_keys(request)
+        return self._authenticator.authenticate(request, service), condition_keys(request)
 
     def _decode(
         self, request: HttpRequest, body: bytes, record: RequestRecord, *, query: bool, name_only: bool

@@ -11,7 +11,6 @@ import logging
 import re
 import time
 from datetime import UTC, datetime
-from html import escape
 
 from distribution_manager.access.bearer_tokens import ExpiredError, UnauthenticatedError
 from distribution_manager.access.oidc_issuers import Identity, IssuerUnreachableError
@@ -20,13 +19,13 @@ from distribution_manager.access.temporary_credentials import RoleSessions, role
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse
 from distribution_manager.frontends.sqs.errors import ErrorKind, SqsError
 from distribution_manager.frontends.sqs.query_codec import parse_form
+from distribution_manager.frontends.sqs.sts import session_arn, sts_response
 from distribution_manager.request_log import RequestRecord
 from shadowq.protocol.limits import KIB
 
 ACTION = "AssumeRoleWithWebIdentity"
 FORM_BYTES_MAX = 32 * KIB
 DURATION_S_MIN = 900
-_NAMESPACE = "https://sts.amazonaws.com/doc/2011-06-15/"
 _ACTION_FIELD = f"&Action={ACTION}&".encode()
 _ROLE_ARN = re.compile(r"arn:[a-z-]+:iam::\d*:role/(?:[!-~]{1,510}/)?([\w+=,.@-]{1,64})", re.ASCII)
 _SESSION_NAME = re.compile(r"[\w+=,.@-]{2,64}", re.ASCII)
@@ -73,16 +72,14 @@ class WebIdentity:
                 "Expiration": f"{datetime.fromtimestamp(session.expires_s, UTC):%Y-%m-%dT%H:%M:%SZ}",
             },
             "AssumedRoleUser": {
-                "Arn": f"arn:aws:sts::{self._account}:assumed-role/{role}/{name}",
+                "Arn": session_arn(self._account, role, name),
                 "AssumedRoleId": f"{role_id(role)}:{name}",
             },
             "SubjectFromWebIdentityToken": identity.sub,
             "Provider": identity.iss,
             "Audience": identity.aud,
         }
-        content = _xml({f"{ACTION}Result": result, "ResponseMetadata": {"RequestId": record.request_id}})
-        headers = {"Content-Type": "text/xml", "Cache-Control": "no-store", "x-amzn-RequestId": record.request_id}
-        return HttpResponse(f'<{ACTION}Response xmlns="{_NAMESPACE}">{content}</{ACTION}Response>'.encode(), headers)
+        return sts_response(ACTION, result, record.request_id)
 
     async def _verify(self, token: str) -> Identity:
         try:
@@ -105,9 +102,3 @@ def _parameters(form: dict[str, str]) -> tuple[str, str, int]:
     if not (_NUMBER.fullmatch(duration) and DURATION_S_MIN <= int(duration) <= SESSION_S_MAX):
         raise SqsError(_VALIDATION, f"DurationSeconds must be {DURATION_S_MIN} to {SESSION_S_MAX}.")
     return arn[1], name, int(duration)
-
-
-def _xml(value: object) -> str:
-    if isinstance(value, dict):
-        return "".join(f"<{name}>{_xml(inner)}</{name}>" for name, inner in value.items())
-    return escape(str(value), quote=False)

@@ -111,6 +111,19 @@ def test_refusals_have_the_codes_of_sts(cluster: LocalCluster, issuer: LocalIssu
         assert token.rpartition(".")[2] not in cluster.log_path("manager-b").read_text()
 
 
+def test_a_session_learns_who_it_is_through_the_proxy(
+    cluster: LocalCluster, issuer: LocalIssuer, tmp_path: Path
+) -> None:
+    given = assume(cluster.endpoints["b"], issuer.token())
+    with (
+        running_proxy(tmp_path, "--endpoints", cluster.endpoints["c"]) as proxy,
+        connect("sts", proxy.url, given) as sts,
+    ):
+        caller = sts.get_caller_identity()
+    assert caller["Arn"] == "arn:aws:sts::000000000000:assumed-role/billing/test"
+    assert caller["UserId"] == "role:billing:test"
+
+
 def test_grants_and_policies_hold_in_another_region(cluster: LocalCluster, issuer: LocalIssuer) -> None:
     given = assume(cluster.endpoints["b"], issuer.token())
     deny = {"Effect": "Deny", "Principal": {"AWS": ROLE_ARN}, "Action": "sqs:PurgeQueue", "Resource": "*"}

@@ -105,7 +105,7 @@ def test_sts_says_who_calls(shadowq: ShadowQ) -> None:
         caller.pop("ResponseMetadata")
         account = "000000000000"
         assert caller == {"Account": account, "Arn": f"arn:aws:iam::{account}:root", "UserId": account}
-        with pytest.raises(ClientError, match=r"\(InvalidAction\).* only one action of STS: GetCallerIdentity"):
+        with pytest.raises(ClientError, match=r"\(InvalidAction\).* only one signed action of STS: GetCallerIdentity"):
             sts.get_session_token()
 
 

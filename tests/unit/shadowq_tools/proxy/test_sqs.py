@@ -16,7 +16,7 @@ GZIP = {"content-encoding": "gzip"}
 
 def test_each_operation_is_thought_of() -> None:
     assert sqs.REQUEST_BYTES_MAX == BODY_BYTES_MAX_DEFAULT
-    assert sqs.IDEMPOTENT.symmetric_difference({*OPERATIONS, "AssumeRoleWithWebIdentity"}) == {
+    assert sqs.IDEMPOTENT.symmetric_difference({*OPERATIONS, "AssumeRoleWithWebIdentity", "GetCallerIdentity"}) == {
         *("AddPermission", "RemovePermission", "SetQueueAttributes", "TagQueue", "UntagQueue"),
         *("DeleteQueue", "PurgeQueue", "StartMessageMoveTask", "CancelMessageMoveTask"),
     }

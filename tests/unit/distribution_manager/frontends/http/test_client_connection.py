@@ -107,7 +107,7 @@ class Guard:
     def check_head(self, request: HttpRequest) -> None:
         raise SqsError(ACCESS_DENIED, "Who are you?")
 
-    def authenticate(self, request: HttpRequest) -> Any:
+    def authenticate(self, request: HttpRequest, service: str) -> Any:
         raise SqsError(ACCESS_DENIED, "Who are you?")
 
 

@@ -80,11 +80,11 @@ def client(door: Door, sessions: dict[str, boto3.session.Session], request: pyte
     """``client("admin")`` returns a boto3 client with this key, without retries."""
     made = []
 
-    def make(name: str, secret: str = SECRET, **options: Any) -> Any:
+    def make(name: str, secret: str = SECRET, service: str = "sqs", **options: Any) -> Any:
         config = {"retries": {"max_attempts": 0}, "connect_timeout": 5, "read_timeout": 10, **options}
         made.append(
             sessions[request.param].client(
-                "sqs",
+                service,
                 endpoint_url=door.server.url,
                 region_name="eu-central-1",
                 aws_access_key_id=f"AKIA{name.upper()}",
@@ -116,6 +116,26 @@ def test_signed_requests_are_served(client: Client) -> None:
     (message,) = admin.receive_message(QueueUrl=url, AttributeNames=["SenderId"])["Messages"]
     assert message["Attributes"]["SenderId"] == "AKIAADMIN"
     assert message["Body"] == "é &=+%"
+
+
+@pytest.mark.parametrize(("user", "account"), [("nobody", ACCOUNT), ("stranger", OTHER)])
+def test_any_key_may_ask_sts_who_it_is(client: Client, user: str, account: str) -> None:
+    caller = client(user, service="sts").get_caller_identity()
+    assert caller["Arn"] == f"arn:aws:iam::{account}:user/{user}"
+    assert (caller["Account"], caller["UserId"]) == (account, f"AKIA{user.upper()}")
+
+
+def test_sts_checks_signatures(client: Client) -> None:
+    refused("SignatureDoesNotMatch", client("admin", "wrong", "sts").get_caller_identity)
+    refused("InvalidClientTokenId", client("unknown", service="sts").get_caller_identity)
+
+
+def test_a_signature_for_sts_opens_no_queue(client: Client) -> None:
+    sqs = client("admin")
+    sqs.meta.events.register(
+        "before-sign", lambda request, **_: request.context.update(signing={"signing_name": "sts"})
+    )
+    refused("InvalidAction" if sqs.meta.service_model.protocol == "query" else "SignatureDoesNotMatch", sqs.list_queues)
 
 
 def test_a_key_that_is_revoked_during_a_receive_gets_no_message(

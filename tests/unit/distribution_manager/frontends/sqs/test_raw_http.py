@@ -462,7 +462,7 @@ class Guard:
     def check_head(self, request: HttpRequest) -> None:
         self.heads += 1
 
-    def authenticate(self, request: HttpRequest) -> Principal:
+    def authenticate(self, request: HttpRequest, service: str) -> Principal:
         if request.headers.get("authorization") != "me":
             raise SqsError(ACCESS_DENIED, "Who are you?")
         return self.principal

@@ -70,7 +70,7 @@ class Endpoint:
 
         monkeypatch.setattr(manager, "submit", note)
 
-    def authenticate(self, request: HttpRequest) -> Principal:
+    def authenticate(self, request: HttpRequest, service: str) -> Principal:
         return self._principals[request.headers["key"]]
 
     def call(self, operation: str, body: dict[str, Any], client: str = "client", **headers: str) -> Later[HttpResponse]:
