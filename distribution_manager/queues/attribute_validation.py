@@ -108,7 +108,9 @@ FIFO_ONLY = frozenset({"ContentBasedDeduplication", "DeduplicationScope", "FifoQ
 COUNTS = frozenset(
     {"ApproximateNumberOfMessages", "ApproximateNumberOfMessagesDelayed", "ApproximateNumberOfMessagesNotVisible"}
 )
-READABLE = SETTABLE | COUNTS | {"All", "CreatedTimestamp", "LastModifiedTimestamp", "QueueArn", "QueueId"}
+ALL = frozenset({"All", "ALL"})
+"""These names select every attribute. SQS documents only the first."""
+READABLE = SETTABLE | COUNTS | ALL | {"CreatedTimestamp", "LastModifiedTimestamp", "QueueArn", "QueueId"}
 
 
 def check_attributes(given: Mapping[str, str], *, fifo: bool) -> dict[str, str]:

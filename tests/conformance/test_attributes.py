@@ -212,3 +212,16 @@ def test_one_kind_of_encryption_ends_the_other(bench: Bench) -> None:
     with pytest.raises(ClientError) as caught:
         bench.sqs.set_queue_attributes(QueueUrl=url, Attributes={"KmsMasterKeyId": "k", "SqsManagedSseEnabled": "true"})
     assert code_of(caught) == "InvalidAttributeName"
+
+
+def test_all_may_be_in_capitals(bench: Bench) -> None:
+    url = bench.queue(VisibilityTimeout=0)
+    assert bench.attributes(url, "ALL") == bench.attributes(url, "All")
+    bench.sent(url, MessageAttributes={"colour": {"DataType": "String", "StringValue": "red"}})
+    for parameter, member in (
+        ("AttributeNames", "Attributes"),
+        ("MessageSystemAttributeNames", "Attributes"),
+        ("MessageAttributeNames", "MessageAttributes"),
+    ):
+        usual, capitals = (bench.received(url, **{parameter: [name]})[member] for name in ("All", "ALL"))
+        assert capitals.keys() == usual.keys()

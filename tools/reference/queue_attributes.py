@@ -14,12 +14,12 @@ from distribution_manager.core.queue_config.schedule_attributes import SCHEDULE_
 from distribution_manager.core.queue_config.shard_layout import shard_defaults
 from distribution_manager.core.queue_config.task_attributes import TASK_ATTRIBUTES, TASK_CHOICES, TASK_NUMBERS
 from distribution_manager.frontends.sqs.task_forms import STATUS
-from distribution_manager.queues.attribute_validation import CHOICES, FIFO_ONLY, NUMBERS, READABLE
+from distribution_manager.queues.attribute_validation import ALL, CHOICES, FIFO_ONLY, NUMBERS, READABLE
 from distribution_manager.queues.task_attribute_validation import STANDARD_ONLY
 from shadowq.protocol.tasks import NO_RULES
 from tools.reference.markdown import code, page, table
 
-KNOWN = (READABLE - {"All"}) | TASK_ATTRIBUTES | {f"{SCHEDULE_PREFIX}NAME", f"{STATUS}TASK"}
+KNOWN = (READABLE - ALL) | TASK_ATTRIBUTES | {f"{SCHEDULE_PREFIX}NAME", f"{STATUS}TASK"}
 QUEUE = QueueMetadata(queue_id="", name="")
 DEFAULTS = {
     **DEFAULTS_FIFO,

@@ -27,7 +27,7 @@ from distribution_manager.frontends.sqs.models import (
     SetQueueAttributesRequest,
 )
 from distribution_manager.frontends.sqs.request_parameters import check_range
-from distribution_manager.queues.attribute_validation import COUNTS, READABLE, unknown_attribute
+from distribution_manager.queues.attribute_validation import ALL, COUNTS, READABLE, unknown_attribute
 from distribution_manager.queues.errors import AttributesDifferError
 from distribution_manager.queues.text_validation import is_queue_name
 from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX
@@ -113,7 +113,7 @@ async def get_queue_attributes(call: Call, request: GetQueueAttributesRequest) -
             raise unknown_attribute(name)
     if not names:
         return GetQueueAttributesResult()
-    every = "All" in names
+    every = not ALL.isdisjoint(names)
     found = {"QueueArn": call.shared.config.arn(queue.name)}
     if every or names & COUNTS:
         counts = await call.queues.counts(queue)

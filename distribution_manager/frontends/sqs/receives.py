@@ -25,7 +25,7 @@ from distribution_manager.frontends.sqs.models import (
 from distribution_manager.frontends.sqs.request_bundling import Bundling, Outcome
 from distribution_manager.frontends.sqs.request_parameters import TRACE_HEADER, check_range, check_visibility
 from distribution_manager.later import Later
-from distribution_manager.queues.attribute_validation import READABLE, unknown_attribute
+from distribution_manager.queues.attribute_validation import ALL, READABLE, unknown_attribute
 from distribution_manager.queues.message_validation import (
     Attribute,
     check_id,
@@ -53,7 +53,7 @@ SYSTEM_ATTRIBUTES = frozenset(
         "SequenceNumber",
     }
 )
-_EVERY_ATTRIBUTE = frozenset({"All", "*", ".*"})
+_EVERY_ATTRIBUTE = ALL | {"*", ".*"}
 
 
 def receive_message(call: Call, queue: QueueMetadata, request: ReceiveMessageRequest) -> Later[ReceiveMessageResult]:
@@ -178,7 +178,7 @@ def _system_names(request: ReceiveMessageRequest) -> frozenset[str]:
     for name in names:
         if name not in SYSTEM_ATTRIBUTES and name not in READABLE:
             raise unknown_attribute(name)
-    return SYSTEM_ATTRIBUTES if "All" in names else SYSTEM_ATTRIBUTES.intersection(names)
+    return SYSTEM_ATTRIBUTES.intersection(names) if ALL.isdisjoint(names) else SYSTEM_ATTRIBUTES
 
 
 def _system_attributes(call: Call, queue: QueueMetadata, message: Message, names: frozenset[str]) -> dict[str, str]:
