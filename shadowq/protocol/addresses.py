@@ -9,6 +9,7 @@ from __future__ import annotations
 import ipaddress
 import re
 from typing import Final, NamedTuple
+from urllib.parse import urlsplit
 
 PORT_MAX: Final = 65535
 DNS_PORT: Final = 53
@@ -84,6 +85,10 @@ def _parse_dns_server(text: str) -> Address:
     if not is_literal(address.host) or not address.port:
         raise ValueError(f"{text!r} is not the IP address of a DNS server, with or without a port")
     return address
+
+
+def is_loopback_url(url: str) -> bool:
+    return Address(urlsplit(url).hostname or "", 0).is_loopback
 
 
 def is_literal(host: str) -> bool:

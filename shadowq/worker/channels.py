@@ -169,9 +169,10 @@ class Channels:
 
 
 def _channel(address: str, credentials: Any) -> Any:
+    options = [*OPTIONS.items(), ("grpc.enable_http_proxy", int(not parse_address(address).is_loopback))]
     if credentials is None:
-        return grpc.aio.insecure_channel(address, list(OPTIONS.items()))
-    return grpc.aio.secure_channel(address, credentials, list(OPTIONS.items()))
+        return grpc.aio.insecure_channel(address, options)
+    return grpc.aio.secure_channel(address, credentials, options)
 
 
 def _target(address: str, ca_file: str | Path | None) -> tuple[str, Any]:

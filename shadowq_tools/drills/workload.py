@@ -20,6 +20,7 @@ import boto3  # type: ignore[import-untyped]
 from botocore.config import Config  # type: ignore[import-untyped]
 from botocore.exceptions import BotoCoreError, ClientError  # type: ignore[import-untyped]
 
+from shadowq.protocol.addresses import is_loopback_url
 from shadowq.protocol.limits import RECEIVE_MESSAGES_MAX
 from shadowq_tools.drills.history import DRAINED, THROTTLED, CallOutcome, ReceivedCopy, RecordedCall, Recorder
 
@@ -80,7 +81,7 @@ def make_client(
         aws_access_key_id=key[0],
         aws_secret_access_key=key[1],
         verify=ca or None,
-        config=Config(**settings),
+        config=Config(proxies={} if is_loopback_url(endpoint) else None, **settings),
     )
 
 

@@ -18,6 +18,7 @@ from botocore.config import Config  # type: ignore[import-untyped]
 from botocore.parsers import ResponseParserError  # type: ignore[import-untyped]
 
 from shadowq.client.retry_policy import asks_to_back_off
+from shadowq.protocol.addresses import is_loopback_url
 from shadowq.text.quoting import abridged
 from shadowq_tools.bridge.sqs.ends import EndError, ThrottledError, UnreachableError
 
@@ -132,6 +133,7 @@ class Endpoint:
                     retries={"mode": "standard", "total_max_attempts": ATTEMPTS_MAX},
                     max_pool_connections=CONNECTIONS_MAX,
                     parameter_validation=False,
+                    proxies={} if is_loopback_url(self.url) else None,
                 )
                 session = boto3.Session(profile_name=self._profile)
                 region = region_of(self.url) or session.region_name or "us-east-1"
