@@ -14,7 +14,7 @@ ANSWER = {"MessageId": "1", "Successful": [{"Id": "0"}]}
 
 
 class BusyManager(ThreadingHTTPServer):
-    """``statuses``: of its next answers. After those, calls succeed."""
+    """``statuses``: of its next answers. After those, calls succeed. ``page``: a gateway's body for refusals."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
@@ -23,6 +23,8 @@ class BusyManager(ThreadingHTTPServer):
         self.answer = json.dumps(ANSWER).encode()
         self.wait_s = 0.0
         self.calls = 0
+        self.page = b""
+        self.retry_after = "1"
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -40,13 +42,14 @@ class _Handler(BaseHTTPRequestHandler):
             self._answer(200, self.server.answer)
             return
         status = self.server.statuses.pop(0)
-        self._answer(status, json.dumps({"__type": REFUSALS.get(status), "message": "Overloaded"}).encode())
+        refusal = json.dumps({"__type": REFUSALS.get(status), "message": "Overloaded"}).encode()
+        self._answer(status, self.server.page or refusal)
 
     def _answer(self, status: int, body: bytes) -> None:
         self.send_response_only(status)
         self.send_header("Content-Length", str(len(body)))
-        if status in (429, 503):
-            self.send_header("Retry-After", "1")
+        if status in (429, 503) and self.server.retry_after:
+            self.send_header("Retry-After", self.server.retry_after)
         self.end_headers()
         self.wfile.write(body)
 

@@ -454,11 +454,11 @@ def _json_object(body: bytes) -> Record:
 
 
 def _reason(body: bytes) -> str:
-    """Why a request was refused: the ``error`` of a JSON object, or plain text."""
+    """Why a request was refused: the ``error`` of a JSON object, or plain text, but not a gateway's HTML."""
     try:
         return str(_json_object(body)["error"])
     except (ProtocolError, KeyError):
-        return body.decode(errors="replace").strip()
+        return "" if body.lstrip().startswith(b"<") else body.decode(errors="replace").strip()
 
 
 def _continue_log(query: LogQuery, last: LogLine) -> LogQuery:

@@ -90,7 +90,9 @@ BUSY_S_MAX: Final = 8.5
 """A healthy manager may take so long to answer under overload. A shorter timeout would add to its load."""
 THROTTLED_BACKOFF: Final = Backoff(0.5, 5)
 RETRY_AFTER_S: Final = 1
-"""What managers say in that header."""
+"""What managers say in that header. It also stands in for a gateway's header that is missing, or is a date."""
+RETRY_AFTER_SHARE_MAX: Final = 0.5
+"""A longer Retry-After is cut to this share of ``throttled_s_max``, which leaves time for jitter and a retry."""
 PROXY_ATTEMPT_S_MAX: Final = 55.0
 """Longer than a long poll and a manager's own deadline; shorter than boto3's read timeout."""
 PROXY_SHORT_ATTEMPT_S_MAX: Final = 15.0
@@ -198,6 +200,7 @@ class Retries:
     def _slow_down(self, now_s: float, chance: float, retry_after_s: float) -> float | None:
         self._failover.throttled(self._index, now_s)
         self._throttles = 1 if now_s - self._began_s >= self.policy.outdated_s else self._throttles + 1
+        retry_after_s = min(retry_after_s, RETRY_AFTER_SHARE_MAX * self.policy.throttled_s_max)
         pause_s = _pause(THROTTLED_BACKOFF, self._throttles, chance, retry_after_s)
         return pause_s if now_s + pause_s < self._throttled_until_s else None
 

@@ -169,6 +169,8 @@ _of_test = functools.lru_cache(maxsize=1)(SqsClient)
 
 def _decode(response: Response) -> dict[str, Any]:
     status, body, _, retry_after = response
+    if status == 429:  # Only a gateway sends this status, with a body of its own.
+        raise _throttled("HTTP 429 from a gateway", retry_after)
     try:
         answer = quick_json.loads(body or b"{}")
     except ValueError:
@@ -179,10 +181,15 @@ def _decode(response: Response) -> dict[str, Any]:
         return answer
     code, message = answer.get("__type", "").rpartition("#")[2], answer.get("message", f"HTTP {status}")
     if asks_to_back_off(status, retry_after):
-        raise AttemptError(message, Cause.THROTTLED, RETRY_AFTER_S)
+        raise _throttled(message, retry_after)
     if status >= 500 or not code or code in SQS_CAUSES:
         raise AttemptError(message, SQS_CAUSES.get(code, Cause.FAILED))
     raise (NoSuchQueueError if code == "QueueDoesNotExist" else RefusedError)(message, code, status)
+
+
+def _throttled(problem: str, retry_after: str | None) -> AttemptError:
+    seconds = (retry_after or "").strip()
+    return AttemptError(problem, Cause.THROTTLED, float(seconds) if seconds.isdecimal() else RETRY_AFTER_S)
 
 
 def _signed_headers(address: Address, authority: str, action: str, body: bytes) -> dict[str, str]:

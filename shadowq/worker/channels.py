@@ -21,7 +21,7 @@ from grpc_health.v1.health_pb2_grpc import HealthStub
 from shadowq.client.failover import PROBE_TIMEOUT_S, Failover
 from shadowq.client.forks import disable_grpc_fork_handlers
 from shadowq.client.health_probes import Prober
-from shadowq.client.retry_policy import GRPC_CAUSES, Cause, Retries
+from shadowq.client.retry_policy import GRPC_CAUSES, RETRY_AFTER_S, Cause, Retries
 from shadowq.protocol.addresses import parse_address
 from shadowq.protocol.errors import ConfigError, ShadowQError
 from shadowq.text.text_files import read_key_bytes
@@ -30,6 +30,8 @@ from shadowq.v1 import tasks_pb2 as pb
 from shadowq.worker.tokens import GrpcTokens, Key
 
 RETRY_S = 0.2
+GATEWAY_THROTTLES = "http2 header with status: 429"
+"""gRPC reports a gateway's 429 as UNAVAILABLE with this text, and drops its Retry-After."""
 OTHER_LOOP = "this Client is in use on another event loop, so nothing was sent: use shadowq.BlockingClient"
 OPTIONS = {
     "grpc.keepalive_time_ms": 10_000,
@@ -66,6 +68,9 @@ class ClientError(ShadowQError):
 def client_error(failure: Any) -> ClientError:
     """``failure``: an AioRpcError."""
     error = ClientError(failure.code().name, failure.details() or "")
+    if error.code == "UNAVAILABLE" and GATEWAY_THROTTLES in error.text:
+        error = ClientError("RESOURCE_EXHAUSTED", error.text)
+        error.retry_after_s = RETRY_AFTER_S
     trailers = dict(list(failure.trailing_metadata() or ()))
     for detail in status_pb2.Status.FromString(trailers.get("grpc-status-details-bin", b"")).details:
         if detail.Unpack(request := error_details_pb2.RequestInfo()):
@@ -105,13 +110,16 @@ class Manager:
             self.methods[one.name] = getattr(self.channel, shape)(f"/{SERVICE}/{one.name}", *codec)
 
     async def probe(self, headers: Sequence[tuple[str, str]] = ()) -> str:
-        """Why it is down, or "". A refusal is a sign of life: managers limit checks, and a proxy may not route them."""
+        """Why it is down, or "". A refusal is a sign of life: managers limit checks, and a proxy may not route them.
+
+        UNAVAILABLE is no refusal: a load balancer without managers answers so.
+        """
         self.channel.get_state(try_to_connect=True)  # ready for a failover
         try:
             answer = await self._health.Check(HealthCheckRequest(), timeout=PROBE_TIMEOUT_S, metadata=headers)
         except grpc.aio.AioRpcError as failure:
             connected = self._probe_channel.get_state() is grpc.ChannelConnectivity.READY
-            refused = connected and failure.code() is not grpc.StatusCode.DEADLINE_EXCEEDED
+            refused = connected and failure.code().name not in ("DEADLINE_EXCEEDED", "UNAVAILABLE")
             return "" if refused else failure.details() or failure.code().name
         return "" if answer.status == HealthCheckResponse.SERVING else "not ready"
 

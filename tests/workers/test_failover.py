@@ -22,6 +22,7 @@ from shadowq.v1 import tasks_pb2 as pb
 from shadowq.worker import channels
 from shadowq.worker.channels import Manager
 from shadowq_dev.testing import ShadowQ
+from tests.gateways import refusing_gateway
 from tests.silent_relay import SilentRelay
 from tests.waiting import until
 
@@ -108,6 +109,15 @@ async def test_a_probe_tells_not_serving_from_a_refusal(client: Client, monkeypa
     assert await manager.probe() == "not ready"
     monkeypatch.setattr("distribution_manager.frontends.grpc.open_services.REQUEST_BYTES_MAX", -1)
     assert await manager.probe() == ""
+
+
+@pytest.mark.parametrize(("status", "is_down"), [(502, True), (503, True), (404, False)])
+async def test_a_balancer_without_managers_is_down(status: int, is_down: bool) -> None:
+    async with refusing_gateway(status) as address:
+        manager = Manager(0, address, None)
+        problem = await manager.probe()
+        await manager.close()
+    assert bool(problem) == is_down
 
 
 async def test_a_worker_and_a_watch_go_on_at_the_next_manager(near: Client, relay: SilentRelay, client: Client) -> None:

@@ -17,7 +17,7 @@ from google.rpc import error_details_pb2, status_pb2
 from shadowq import Client, NewTask
 from shadowq.admin import routes
 from shadowq.client import retry_policy
-from shadowq.client.admin import AdminClient
+from shadowq.client.admin import AdminClient, ClusterBusyError
 from shadowq.client.backoff import Backoff
 from shadowq.contrib.sqs_client import Address as SqsAddress
 from shadowq.contrib.sqs_client import SqsClient
@@ -38,9 +38,11 @@ from shadowq_tools.proxy.config import ProxyConfig
 from shadowq_tools.proxy.memory_budget import Budget
 from shadowq_tools.proxy.server import Proxy
 from tests.busy_managers import ANSWER, REFUSALS, BusyManager, busy_managers
-from tests.waiting import wait_for
+from tests.gateways import PAGE, refusing_gateway
+from tests.waiting import until, wait_for
 
 MESSAGE = Message("id", "receipt", "body")
+SATURATED = "Overloaded: the disk of node a.example.org is saturated."
 BRIEF = Backoff(0.001, 0.001)
 pytestmark = pytest.mark.timeout(60)
 
@@ -68,7 +70,7 @@ def sqs_client(managers: list[BusyManager]) -> SqsClient:
     return SqsClient(SqsAddress(tuple(one.server_address for one in managers)))
 
 
-@pytest.mark.parametrize("status", REFUSALS)
+@pytest.mark.parametrize("status", [*REFUSALS, 429])
 async def test_the_proxy_hands_a_refusal_to_the_sdk(managers: list[BusyManager], status: int) -> None:
     managers[0].statuses = [status]
     proxy = Proxy(ProxyConfig(endpoints=tuple(one.url for one in managers), listen=Address("127.0.0.1", 0)), Budget())
@@ -77,7 +79,7 @@ async def test_the_proxy_hands_a_refusal_to_the_sdk(managers: list[BusyManager],
         async with aiohttp.ClientSession(f"http://{await proxy.start()}", headers=headers) as http:
             for expected in (status, 200):
                 async with http.post("/", data=b"{}") as answer:
-                    assert (answer.status, "Retry-After" in answer.headers) == (expected, expected == 503)
+                    assert (answer.status, "Retry-After" in answer.headers) == (expected, expected in (429, 503))
     finally:
         await proxy.close()
     assert calls_at(managers) == [2, 0]
@@ -91,6 +93,37 @@ def test_celery_and_django_back_off(managers: list[BusyManager], status: int, pa
     assert pauses_s[0] < 2 <= pauses_s[3]
 
 
+@pytest.mark.parametrize(
+    ("retry_after", "throttled_s_max", "pause_s"),
+    [
+        ("4", None, 4),
+        ("30", None, 10),
+        ("30", 6, 3),
+        pytest.param("9" * 5_000, None, 10, id="endless"),
+        *((text, None, 1) for text in ("", "nan", "-5", "Fri, 01 Jan 2100 00:00:00 GMT")),
+    ],
+)
+def test_celery_and_django_wait_as_a_gateway_asks_within_a_bound(
+    managers: list[BusyManager], pauses_s: list[float], retry_after: str, throttled_s_max: int | None, pause_s: int
+) -> None:
+    managers[0].statuses, managers[0].page, managers[0].retry_after = [429], PAGE, retry_after
+    assert sqs_client(managers).call("SendMessage", throttled_s_max=throttled_s_max) == ANSWER
+    assert calls_at(managers) == [2, 0]
+    assert pause_s <= pauses_s[0] <= 1.5 * pause_s
+
+
+def test_celery_and_django_leave_a_gateway_without_managers(managers: list[BusyManager]) -> None:
+    managers[0].statuses, managers[0].page = [503], PAGE
+    assert sqs_client(managers).call("SendMessage") == ANSWER
+    assert calls_at(managers) == [1, 1]
+
+
+def test_commands_report_a_gateway_s_throttling_in_one_line(managers: list[BusyManager]) -> None:
+    managers[0].statuses, managers[0].page = [429], PAGE
+    with pytest.raises(ClusterBusyError, match=r"^\S+ answers with HTTP status 429$"):
+        AdminClient(one.url for one in managers).call(routes.FORGET({"node": "node"}))
+
+
 @pytest.mark.long
 def test_celery_and_django_wait_for_a_busy_manager(managers: list[BusyManager]) -> None:
     managers[0].wait_s = 8
@@ -98,7 +131,7 @@ def test_celery_and_django_wait_for_a_busy_manager(managers: list[BusyManager]) 
     assert calls_at(managers) == [1, 0]
 
 
-@pytest.mark.parametrize("status", REFUSALS)
+@pytest.mark.parametrize("status", [*REFUSALS, 429])
 def test_a_remote_queue_that_throttles_is_busy(
     managers: list[BusyManager], status: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -106,6 +139,7 @@ def test_a_remote_queue_that_throttles_is_busy(
         monkeypatch.setenv(name, "dummy")
     monkeypatch.setattr("botocore.endpoint.time", Mock())
     managers[0].statuses = [status] * 4
+    managers[0].page = PAGE if status == 429 else b""
     queue = RemoteQueue(f"{managers[0].url}/0/q", endpoint := Endpoint(managers[0].url))
     assert [one.verdict for one in queue.send("source", [MESSAGE])] == ["busy"]
     preflight._check([queue], [queue])
@@ -161,7 +195,9 @@ class GrpcManager:
             status.details.add().Pack(error_details_pb2.RetryInfo(retry_delay={"seconds": 1}))
             status.details.add().Pack(pb.SubmitResponse(ids=["id"] * self.stores))
             trailers = (("grpc-status-details-bin", status.SerializeToString()),)
-            await context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, "Overloaded", trailers)
+            await context.abort(
+                grpc.StatusCode.RESOURCE_EXHAUSTED, f"{SATURATED} The request was not executed.", trailers
+            )
 
     async def _submit(self, request: pb.SubmitRequest, context: Any) -> bytes:
         await self._admit(context)
@@ -193,6 +229,15 @@ async def test_a_client_backs_off(servers: list[GrpcManager], stores: int, pause
     async with Client([one.address for one in servers]) as client:
         assert len(await client.submit_many("q", map(NewTask, range(5)))) == 5
     assert (calls_at(servers), len(set(pauses_s))) == ([5, 0], 4)
+
+
+async def test_a_client_backs_off_at_a_gateway(pauses_s: list[float]) -> None:
+    async with refusing_gateway(429) as address, Client(address) as client:
+        submitting = asyncio.create_task(client.submit("q", "x"))
+        await until(lambda: len(pauses_s) >= 4)
+        submitting.cancel()
+        await asyncio.wait([submitting])
+    assert 1 <= pauses_s[0] < 2 <= pauses_s[3]
 
 
 async def test_each_batch_of_a_submission_may_wait(servers: list[GrpcManager], monkeypatch: pytest.MonkeyPatch) -> None:
