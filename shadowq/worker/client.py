@@ -225,17 +225,19 @@ class Client:
     ) -> None:
         """Appends to ``ids``. What is left after an error keeps the invocation id: some of it may be stored, too."""
         invocation, end = attempt_headers(headers.items()), len(ids) + len(tasks)
+        previous = None
         while (first := len(ids)) < end:
             request = pb.SubmitRequest(queue=queue, tasks=tasks[first - end :])
             batches = math.ceil(len(request.tasks) / BATCH_MESSAGES_MAX)
             try:
-                ids.extend((await self._call("Submit", request, invocation, batches)).ids)
+                ids.extend((await self._call("Submit", request, invocation, batches, previous)).ids)
             except ClientError as error:
                 ids.extend(error.stored)
                 if not error.stored or error.retry_after_s is None:
                     error.text = _renumbered(error.text, first)
                     error.stored = ids
                     raise
+                previous = error
 
     async def cancel(self, queue: str, task: str, *, group: str = "", running: bool = False) -> None:
         """``task``: an id, or a name in the group. ``running``: also if a worker has it, which then interrupts it."""
@@ -281,18 +283,25 @@ class Client:
         return await self._with_retries(begin)
 
     async def _call(
-        self, method: str, request: object, headers: Iterator[Headers] | None = None, batches: int = 1
+        self,
+        method: str,
+        request: object,
+        headers: Iterator[Headers] | None = None,
+        batches: int = 1,
+        previous: ClientError | None = None,
     ) -> Any:
-        """``headers``: for each attempt, in turn."""
+        """``headers``: for each attempt, in turn. ``previous``: the error of the call that this one continues."""
         headers = headers or attempt_headers()
 
         def call(manager: Manager) -> Any:
             metadata = [*self.managers.metadata(), *next(headers)]
             return manager.methods[method](request, metadata=metadata)
 
-        return await self._with_retries(call, batches)
+        return await self._with_retries(call, batches, previous)
 
-    async def _with_retries(self, call: Callable[[Manager], Awaitable[T]], batches: int = 1) -> T:
+    async def _with_retries(
+        self, call: Callable[[Manager], Awaitable[T]], batches: int = 1, previous: ClientError | None = None
+    ) -> T:
         managers = self.managers  # a retry that outlives its test stays with the fixture
         until_s, attempt_s = time.monotonic() + self._patience_s, batches * ATTEMPT_S
         retries = Retries(GRPC_CALL, managers.failover, time.monotonic(), deadline_s=until_s)
@@ -306,7 +315,10 @@ class Client:
                 if error.stored and is_throttled(error):  # the caller goes on with the rest
                     await asyncio.sleep(pause_before_retry(retries, error) or 0)
                 if error.stored or (pause_s := pause_before_retry(retries, error)) is None:
+                    if error.code == "DEADLINE_EXCEEDED" and previous is not None and is_throttled(previous):
+                        raise _timed_out_after(previous) from error
                     raise
+                previous = error
             else:
                 retries.succeeded(time.monotonic())
                 return answer
@@ -321,6 +333,14 @@ async def _answer(managers: Channels, at: Manager, attempt: Attempt, call: Await
     except AttemptError as error:
         code = "DEADLINE_EXCEEDED" if error.cause is Cause.TIMED_OUT else "UNAVAILABLE"
         raise ClientError(code, f"manager {at.address}: {error}") from None
+
+
+def _timed_out_after(throttled: ClientError) -> ClientError:
+    """Keeps the first sentence, which names the resource. The others may say that nothing was executed."""
+    reason = throttled.text.partition(". ")[0].removesuffix(".")
+    error = ClientError(throttled.code, f"{reason}. The last attempt timed out, and may have been executed.")
+    error.request_id, error.retry_after_s = throttled.request_id, throttled.retry_after_s
+    return error
 
 
 def _renumbered(text: str, first: int) -> str:

@@ -14,7 +14,7 @@ import grpc
 import pytest
 from google.rpc import error_details_pb2, status_pb2
 
-from shadowq import Client, NewTask
+from shadowq import Client, ClientError, NewTask
 from shadowq.admin import routes
 from shadowq.client import retry_policy
 from shadowq.client.admin import AdminClient, ClusterBusyError
@@ -238,6 +238,29 @@ async def test_a_client_backs_off_at_a_gateway(pauses_s: list[float]) -> None:
         submitting.cancel()
         await asyncio.wait([submitting])
     assert 1 <= pauses_s[0] < 2 <= pauses_s[3]
+
+
+@pytest.mark.parametrize("stores", [0, 1])
+async def test_patience_that_ends_under_overload_names_the_resource(
+    servers: list[GrpcManager], stores: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    servers[0].refusals, servers[0].stores = 1, stores
+    clock = Mock(monotonic=Mock(return_value=0))
+    for module in ("client", "channels"):
+        monkeypatch.setattr(f"shadowq.worker.{module}.time", clock)
+
+    async def lose_the_answer(prober: object, attempt: object, call: Any, timeout_s: float) -> None:
+        await call
+        clock.monotonic.return_value += timeout_s
+        raise retry_policy.AttemptError("no answer in time", retry_policy.Cause.TIMED_OUT)
+
+    monkeypatch.setattr("shadowq.client.health_probes.Prober.run", lose_the_answer)
+    async with Client(servers[0].address, patience_s=10) as client:
+        with pytest.raises(ClientError) as caught:
+            await client.submit_many("q", map(NewTask, range(2)))
+    error = caught.value
+    assert (error.code, error.retry_after_s, len(error.stored)) == ("RESOURCE_EXHAUSTED", 1, stores)
+    assert error.text == f"{SATURATED} The last attempt timed out, and may have been executed."
 
 
 async def test_each_batch_of_a_submission_may_wait(servers: list[GrpcManager], monkeypatch: pytest.MonkeyPatch) -> None:
