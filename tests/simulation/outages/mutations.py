@@ -62,7 +62,7 @@ CLAIM_MUTATIONS = (
     _mutation(
         "an asynchronous queue is taken on suspicion",
         f"{MANAGER}/failover/succession.py",
-        " and not is_asynchronous(queue)",
+        " and not may_lose_sends(env, shard)",
         "",
         "an_asynchronous_queue_keeps_its_owner_through_a_short_silence",
     ),
