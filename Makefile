@@ -103,11 +103,16 @@ clean: ## remove virtual environments, caches and build output; data directories
 
 ## Tests that CI runs (ARGS="-k failover" selects some)
 
-test: test-quick test-cluster test-drills test-clients ## the next four targets: no tests marked "slow" or "long"
+test: test-quick test-medium test-cluster test-drills test-clients ## the next five targets: no tests marked "slow" or "long"
 
 # Three workers keep two cores busy: many tests wait for a disk or a timer.
-test-quick: $(READY) postgresql ## tests without clusters (COVERAGE=1 prints branch coverage)
-	$(BIN)/pytest -n 3 -m "not (cluster or clients or terraform or chart or slow or long)" $(if $(COVERAGE),--cov --cov-report=term:skip-covered) $(ARGS)
+LIGHT := not (cluster or clients or terraform or chart or slow or long)
+COVERED := --cov --cov-report=term:skip-covered
+test-quick: $(READY) postgresql ## the quick unit tests (COVERAGE=1 prints branch coverage)
+	$(BIN)/pytest -n 3 --dist worksteal -m "not medium and $(LIGHT)" --durations=5 $(if $(COVERAGE),$(COVERED)) tests/unit $(ARGS)
+
+test-medium: $(READY) postgresql ## the other tests without clusters (COVERAGE=1 adds to that coverage)
+	$(BIN)/pytest -n 3 --dist worksteal -m "medium and $(LIGHT)" --durations=5 $(if $(COVERAGE),$(COVERED) --cov-append) $(ARGS)
 
 # Three files at a time: these tests mostly wait for processes.
 test-cluster: $(READY) ## tests with real processes

@@ -48,6 +48,8 @@ def _short_collections() -> None:
 
 def pytest_itemcollected(item: pytest.Item) -> None:
     """With ``--dist loadgroup``, one worker runs all tests of a file, or of a serial directory."""
+    if not item.nodeid.startswith("tests/unit/"):
+        item.add_marker(pytest.mark.medium)
     if item.config.getoption("loadgroup", False):
         file = item.nodeid.partition("::")[0]
         item.add_marker(pytest.mark.xdist_group(next(filter(file.startswith, SERIAL_DIRECTORIES), file)))

@@ -6,10 +6,13 @@ by this environment's Python, with the packages that are installed in it.
 
 from __future__ import annotations
 
+import contextlib
 import datetime
 import io
+import shutil
 import subprocess
 import sys
+import tempfile
 import zipfile
 from pathlib import Path
 from typing import Annotated
@@ -17,6 +20,8 @@ from typing import Annotated
 import msgspec
 
 REPOSITORY = Path(__file__).parent.parent
+COMPILED = REPOSITORY / ".pytest_cache" / "releases"
+"""The files of each release with their bytecode. Otherwise every process of every test would compile them."""
 
 
 class Release(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -65,6 +70,25 @@ def _load() -> _History:
 
 def unpack(commit: str, tree: Path, repository: Path = REPOSITORY) -> None:
     """Writes the files of a commit into the directory ``tree``. Raises HistoryError."""
+    if repository == REPOSITORY and commit in {release.commit for release in with_commits()}:
+        shutil.copytree(_compiled(commit), tree, dirs_exist_ok=True)
+    else:
+        _extract(commit, tree, repository)
+
+
+def _compiled(commit: str) -> Path:
+    if not (kept := COMPILED / commit).exists():
+        COMPILED.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=COMPILED) as folder:
+            _extract(commit, tree := Path(folder, "tree"), REPOSITORY)
+            packages = [tree / "distribution_manager", *tree.glob("shadow*")]
+            subprocess.run([sys.executable, "-m", "compileall", "-q", *packages], check=True)
+            with contextlib.suppress(OSError):  # another process has been quicker
+                tree.rename(kept)
+    return kept
+
+
+def _extract(commit: str, tree: Path, repository: Path) -> None:
     if not commit:
         raise HistoryError("the release has no commit yet: write its hash into tests/releases.toml")
     archive = _git(repository, "archive", "--format=zip", commit)

@@ -41,6 +41,7 @@ def test_the_changelog_s_releases_are_listed_with_their_commits() -> None:
     assert not lacking, "write the hashes of these releases' commits into tests/releases.toml"
 
 
+@pytest.mark.slow
 @needs_history
 @pytest.mark.parametrize("release", load_releases(), ids=lambda release: release.version)
 def test_a_release_prints_its_version(release: Release, tmp_path: Path) -> None:
@@ -50,6 +51,7 @@ def test_a_release_prints_its_version(release: Release, tmp_path: Path) -> None:
     assert shadowq(tmp_path, "--version") == f"shadowq {release.reported}\n"
 
 
+@pytest.mark.slow
 @needs_history
 def test_an_unpacked_commit_runs_its_own_files(tmp_path: Path) -> None:
     unpack("HEAD", tmp_path)

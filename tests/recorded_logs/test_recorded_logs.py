@@ -29,6 +29,7 @@ def test_the_newest_logs_have_every_command() -> None:
     assert {type(one.command) for entry in entries for one in entry.operations} == set(get_args(Command))
 
 
+@pytest.mark.slow
 @needs_history
 @pytest.mark.parametrize("version", sorted({release.cluster_version for release in load_releases()}))
 def test_the_digests_are_those_of_the_release(version: int, tmp_path: Path) -> None:

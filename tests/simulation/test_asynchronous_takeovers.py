@@ -22,7 +22,7 @@ def test_a_short_outage_moves_nothing(kind):
     assert moves_ms(kind, 0.5, **ASYNCHRONOUS) == []
 
 
-@pytest.mark.parametrize("kind", ["region_reset", "owner_reset", "region_killed"])
+@pytest.mark.parametrize("kind", ["region_reset", "owner_reset", pytest.param("region_killed", marks=pytest.mark.slow)])
 def test_a_long_outage_moves_the_queue_after_the_promised_time(kind):
     assert 1_500 <= moves_ms(kind, 3, **ASYNCHRONOUS)[0] < 2_200
 

@@ -12,6 +12,7 @@ from tests.simulation.plan import make_plan
 from tests.simulation.world import World
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 7))])
 def test_overtaking_breaks_no_promise(monkeypatch, seed):
     random, remove, overtook = Random(seed), interleaving.Interleaver._remove, []

@@ -34,6 +34,7 @@ def flood_with_a_pause(region):
     return world, sends
 
 
+@pytest.mark.slow
 def test_a_flood_leaves_it_room_until_it_has_caught_up():
     world, sends = flood_with_a_pause("a")
     world.run_until(32)
@@ -50,6 +51,7 @@ def test_the_queue_still_moves_to_it_within_a_minute():
     assert world.managers["mb"].core.ownership.leader(world.shards[0])
 
 
+@pytest.mark.slow
 def test_acknowledgements_that_wait_behind_a_flood_cause_no_lag():
     world = LoadedWorld(Capacities(link=RATE), seed=1)
     world.produce("b", [0], SIZE, 1.5 * PER_S, 10)
@@ -81,6 +83,7 @@ def test_it_catches_up_while_its_region_consumes(queues, size, producers, consum
         assert not [call for calls in kind for call in calls if call.status == "failed" and call.began_s < end_s]
 
 
+@pytest.mark.slow
 def test_consumers_do_without_a_substitute_that_their_manager_cannot_hear():
     world = LoadedWorld(Capacities(link=RATE), seed=2)
     world.produce("a", [0], SIZE, 1.5 * PER_S, 30)
@@ -101,6 +104,7 @@ class ThinBetweenShadows(LoadedWorld):
         self.capacities = Capacities(link=RATE)
 
 
+@pytest.mark.slow
 def test_a_copy_leaves_a_shadow_whose_link_is_too_thin():
     world = ThinBetweenShadows(Capacities(link=RATE), seed=2, log_retained_bytes=1 << 29)
     world.produce("a", [0], SIZE, 0.3 * PER_S, 40)

@@ -40,6 +40,7 @@ def test_a_log_that_is_slow_to_arrive_is_fetched_once():
     assert len(fetches) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_manual", [True, False], ids=["manual", "automatic"])
 def test_a_queue_moves_to_its_clients_behind_a_saturated_link(is_manual):
     world = LoadedWorld(Capacities(link=5e6))
@@ -53,6 +54,7 @@ def test_a_queue_moves_to_its_clients_behind_a_saturated_link(is_manual):
     assert_moved_without_failure(world, sends)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2])
 @pytest.mark.parametrize("region", ["b", "c"])
 def test_no_huge_send_fails_in_a_move(region, seed):

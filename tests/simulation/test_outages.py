@@ -76,6 +76,7 @@ class Writes(Script):
         return max(later - earlier for earlier, later in pairwise(self._written_us[manager])) / SECOND
 
 
+@pytest.mark.slow
 def test_etcd_commits_nothing_until_it_has_replaced_a_dark_leader_and_extends_leases_then() -> None:
     run = Writes(fault("region_dark", 12))
     assert run.members.elections == 1

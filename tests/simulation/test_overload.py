@@ -28,6 +28,7 @@ def statuses(*calls):
     return {call.status for some in calls for call in some}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("region", "size", "link", "queues", "trip_ms"),
     [
@@ -47,6 +48,7 @@ def test_a_burst_that_takes_three_seconds_to_drain_is_absorbed(*, region, size, 
     assert statuses(burst) == {"ok"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("link", [5e6, 5.1e6, 5.25e6])
 def test_a_window_near_its_links_capacity_does_not_overshoot_after_a_probe(link):
     world = LoadedWorld(Capacities(link=link), fsync_us=4 * MS)
@@ -58,6 +60,7 @@ def test_a_window_near_its_links_capacity_does_not_overshoot_after_a_probe(link)
     assert goodput(sends, 4, 8) > 0.9 * link / 100_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("link", [8e6, 10e6])
 def test_remote_sends_fill_a_link_although_their_answers_wait_behind_replication(link):
     world = LoadedWorld(Capacities(link=link), fsync_us=4 * MS)
@@ -69,6 +72,7 @@ def test_remote_sends_fill_a_link_although_their_answers_wait_behind_replication
     assert goodput(sends, 4, 9) > 0.85 * link / 250_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("region", "size", "link"),
     [
@@ -89,6 +93,7 @@ def test_a_quiet_queue_overtakes_messages_that_fill_a_link_for_several_round_tri
     assert {record.epoch for record in world.records().values()} == {1}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("region", "ab")
 def test_quick_quiet_calls_do_not_hide_that_a_link_has_become_five_times_slower(region):
     world = LoadedWorld(Capacities(link=6e6))
@@ -100,6 +105,7 @@ def test_quick_quiet_calls_do_not_hide_that_a_link_has_become_five_times_slower(
     assert world.stored() == sum(call.status == "ok" for call in sends + quiet)
 
 
+@pytest.mark.slow
 def test_a_few_busy_callers_are_held_back_only_beside_a_quiet_client():
     world = LoadedWorld(Capacities(link=6e6))
     waiting = world.managers["ma"].core.shedding.waiting_calls
@@ -120,6 +126,7 @@ def test_a_few_busy_callers_are_held_back_only_beside_a_quiet_client():
     assert percentile(quiet, 0.99) < 3 * 0.045
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("has_quiet", "waits", "yields"), [(True, 0.3, True), (True, 0, False), (False, 0.3, False)])
 def test_huge_sends_yield_to_a_quiet_client_if_their_manager_waits_for_a_core(has_quiet, waits, yields):
     world = LoadedWorld(Capacities(link=30e6))
@@ -132,6 +139,7 @@ def test_huge_sends_yield_to_a_quiet_client_if_their_manager_waits_for_a_core(ha
     assert (35 < goodput(sends, 12, 13) < 70) if yields else goodput(sends, 12, 13) > 80
 
 
+@pytest.mark.slow
 def test_keys_share_equally_however_many_queues_they_use():
     world = LoadedWorld(LINK, 5)
     many = world.produce("b", [1, 2, 3, 4], SIZE, 4 * PER_S, 8, key="many")
@@ -144,6 +152,7 @@ def test_keys_share_equally_however_many_queues_they_use():
     assert world.managers["mb"].core.env.saturations == ()
 
 
+@pytest.mark.slow
 def test_a_quiet_queue_does_not_wait_for_a_turn_of_every_flooded_one():
     world = LoadedWorld(Capacities(link=6e6), 21)
     world.produce("b", list(range(1, 21)), 250_000, 100, 5)
@@ -152,6 +161,7 @@ def test_a_quiet_queue_does_not_wait_for_a_turn_of_every_flooded_one():
     assert percentile(quiet, 0.5) < 0.4, "a turn of all takes 0.8 s"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("region", "ab")
 def test_consumers_keep_up_with_a_flood_of_sends(region):
     world = LoadedWorld(LINK)
@@ -164,6 +174,7 @@ def test_consumers_keep_up_with_a_flood_of_sends(region):
     assert percentile(deletes, 0.9) < 1 < percentile([call for call in sends if call.status == "ok"], 0.5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("region", "ab")
 def test_waiting_sends_do_not_make_replicas_keep_the_bodies_of_deleted_messages(region):
     world = LoadedWorld(Capacities(disk=5e6))
@@ -174,6 +185,7 @@ def test_waiting_sends_do_not_make_replicas_keep_the_bodies_of_deleted_messages(
     assert len(deletes) > 30
 
 
+@pytest.mark.slow
 def test_waiting_long_polls_do_not_flood_a_link_that_replication_fills():
     world = LoadedWorld(LINK)
     receives, _ = world.consume("b", 1, 100, 6)
@@ -195,6 +207,7 @@ def test_a_huge_result_does_not_wait_for_a_silent_nearby_replica():
     assert (receive.status, receive.messages) == ("ok", 10)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("manager_cpu", [1e12, 25e6], ids=["idle", "busy"])
 def test_an_owner_without_quiet_clients_leaves_another_owner_its_share_of_the_disks(manager_cpu):
     world = LoadedWorld(Capacities(disk=10e6, manager_cpu=manager_cpu), 3)
@@ -213,6 +226,7 @@ def test_an_owner_without_quiet_clients_leaves_another_owner_its_share_of_the_di
     assert goodput(sends, 20, 28) > 170
 
 
+@pytest.mark.slow
 def test_receives_get_fewer_huge_messages_over_a_congested_link_and_do_not_time_out(monkeypatch):
     monkeypatch.setattr(NearbyReplicas, "choose", lambda *_: "")
     world = LoadedWorld(Capacities())
@@ -227,6 +241,7 @@ def test_receives_get_fewer_huge_messages_over_a_congested_link_and_do_not_time_
     assert goodput(receives, 4, 22) > 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("size", "source"), [(250_000, "nb"), (50_000, "nb"), (100, "na")], ids=["full", "used", "idle"]
 )
@@ -239,12 +254,14 @@ def test_a_replica_catches_up_over_a_link_that_the_owner_does_not_fill(size, sou
     assert replication.followers["nc"].source[0] == source
 
 
+@pytest.mark.slow
 def test_consumers_of_huge_messages_keep_up_in_a_region_that_floods_the_owner():
     world = DrainWorld(268175)
     assert world.run().violations == []
     assert world.figures["goodput"][0] > 0.9
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("regions", "size"), [("b", 250_000), pytest.param("bc", 1_000_000, marks=pytest.mark.slow)])
 def test_a_shadow_keeps_up_although_its_acknowledgements_share_a_link_with_a_flood(regions, size):
     world = LoadedWorld(Capacities(link=12e6))
@@ -261,6 +278,7 @@ def test_a_shadow_keeps_up_although_its_acknowledgements_share_a_link_with_a_flo
     assert percentile(quiet, 0.99) < 3 * percentile(quiet, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("load", [0.7, 2])
 def test_a_shadow_behind_a_thinner_link_does_not_delay_the_clients_of_its_region(load):
     class UnevenWorld(LoadedWorld):
@@ -284,6 +302,7 @@ def test_pacing_does_not_go_on_and_off_at_a_link_that_is_just_thin():
     assert world.figures["goodput"][0] > 0.9
 
 
+@pytest.mark.slow
 def test_calls_that_have_waited_for_the_cpu_are_not_refused_for_the_link_afterwards():
     world = LoadedWorld(Capacities(link=2e6, manager_cpu=290 * (10_000 + CALL_COST)))
     world.produce("a", [0], 100, 20, 14)
@@ -294,6 +313,7 @@ def test_calls_that_have_waited_for_the_cpu_are_not_refused_for_the_link_afterwa
     assert percentile([call for call in sends if call.status != "ok"], 0.95) < 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [30_000, 250_000])
 def test_a_route_that_becomes_longer_keeps_its_throughput(size):
     world = LoadedWorld(LINK)
@@ -336,6 +356,7 @@ def test_medium_calls_leave_the_reserve_of_small_ones_alone():
     assert percentile(quiet, 0.99) < 3 * percentile(quiet, 0)
 
 
+@pytest.mark.slow
 def test_a_medium_call_does_not_wait_for_the_first_huge_one():
     world = LoadedWorld(LINK)
     world.produce("a", [0], 100, 5, 12)  # without a quiet client, frames are sent whole
@@ -347,6 +368,7 @@ def test_a_medium_call_does_not_wait_for_the_first_huge_one():
     assert medium.took_s < huge.took_s / 2 < 1
 
 
+@pytest.mark.slow
 def test_a_backlog_drains_from_the_nearby_shadow_faster_than_a_link_could_carry_it():
     world = LoadedWorld(LINK)
     world.produce("a", [1], 10_000, 250, 6)
@@ -358,6 +380,7 @@ def test_a_backlog_drains_from_the_nearby_shadow_faster_than_a_link_could_carry_
     assert goodput(receives, 7, 8) * 10_000 > 4 * LINK.link
 
 
+@pytest.mark.slow
 def test_many_consumers_of_a_distant_backlog_leave_the_link_to_a_quiet_queue(monkeypatch):
     monkeypatch.setattr(NearbyReplicas, "choose", lambda *_: "")  # as in a region without a replica
     world = LoadedWorld(LINK)
@@ -370,6 +393,7 @@ def test_many_consumers_of_a_distant_backlog_leave_the_link_to_a_quiet_queue(mon
     assert goodput(receives, 8, 11) * 10_000 > 0.8 * LINK.link
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("region", "ab")
 def test_receives_do_not_time_out_behind_others_whose_messages_come_back_at_once(region):
     world = LoadedWorld(LINK)
@@ -382,6 +406,7 @@ def test_receives_do_not_time_out_behind_others_whose_messages_come_back_at_once
     assert percentile(quiet, 0.99) < 3 * percentile(quiet, 0)
 
 
+@pytest.mark.slow
 def test_idle_long_polls_do_not_spin_through_the_log_while_delayed_messages_become_due():
     world = LoadedWorld(Capacities())
     receives, deletes = world.consume("a", 1, 100, 6)
@@ -422,6 +447,7 @@ def test_a_replica_that_keeps_pausing_does_not_inflate_the_window():
     assert percentile(quiet[len(quiet) // 2 :], 0.9) < 3 * 0.042
 
 
+@pytest.mark.slow
 def test_a_disk_that_is_slow_to_sync_is_not_taken_for_a_full_one():
     world = LoadedWorld(Capacities(), fsync_us=60 * MS)
     quiet = world.produce("a", [0], 100, 20, 12)
@@ -431,6 +457,7 @@ def test_a_disk_that_is_slow_to_sync_is_not_taken_for_a_full_one():
     assert statuses(quiet, sends) == {"ok"}
 
 
+@pytest.mark.slow
 def test_sends_that_wait_while_the_disks_become_ten_times_slower_are_refused_before_they_expire():
     world = LoadedWorld(Capacities(disk=3e6))
     sends = world.produce("b", [1], 250_000, 24, 8)
@@ -463,6 +490,7 @@ def test_a_call_that_still_waits_for_a_silent_path_is_overdue():
     assert world.managers["ma"].core.router.has_overdue(world.shards[1], 300)
 
 
+@pytest.mark.slow
 def test_a_stuck_shard_does_not_hold_up_the_others_of_its_path():
     world = LoadedWorld(LINK)
     world.managers["ma"].leader(world.shards[1]).take = lambda request: None
@@ -511,6 +539,7 @@ def test_a_queue_well_within_its_share_does_not_wait_for_huge_messages(region, s
     assert 1_000_000 * goodput(flood, 8, 16) + size * per_s > 0.9 * 12e6
 
 
+@pytest.mark.slow
 def test_bundles_are_small_only_while_they_wait_for_a_slow_link():
     world = LoadedWorld(Capacities(link=1e6))
     world.produce("a", [0], 4_000, 500, 3)

@@ -21,6 +21,7 @@ def flood(world, size, until_s, rate=2 * RATE):
     return quiet, world.produce("a", [1], size, rate / size, until_s)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [pytest.param(10_000, marks=pytest.mark.slow), 50_000, 250_000, 1_000_000])
 def test_a_quiet_queue_does_not_wait_for_a_quota_that_a_flood_would_use_up(size):
     world = LoadedWorld(Capacities(disk_quota=RATE))
@@ -32,6 +33,7 @@ def test_a_quiet_queue_does_not_wait_for_a_quota_that_a_flood_would_use_up(size)
     assert {call.status for call in sends if call.began_s < 10} == {"ok", "disk"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("times", [0.5, 2])
 def test_the_limit_follows_a_quota_that_changes(times):
     world = LoadedWorld(Capacities(disk_quota=RATE / 2))
@@ -43,6 +45,7 @@ def test_the_limit_follows_a_quota_that_changes(times):
     assert percentile([call for call in quiet if call.began_s > 18], 0.9) < 2 * NORMAL_S
 
 
+@pytest.mark.slow
 def test_a_quiet_call_waits_for_one_large_write_at_most():
     world = LoadedWorld(Capacities(disk=RATE))
     quiet, sends = flood(world, 500_000, 8)
@@ -61,6 +64,7 @@ def test_an_uneven_disk_is_not_limited_to_less_than_a_link_carries(slow_share, s
     assert goodput(sends, 6, 20) > 0.8 * RATE / 50_000
 
 
+@pytest.mark.slow
 def test_a_disk_that_stalls_whatever_the_size_gets_whole_writes_again():
     world = LoadedWorld(Capacities())
     world.write = lambda node, written: node.timer(world.random.choice((2, 80)) * MS, written)
@@ -75,6 +79,7 @@ def test_a_quota_is_found_before_quiet_calls_suffer(kind, seed):
     assert kind(seed).run().violations == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("least_ms", "most_ms"), [(2, 35), (50, 50)])
 def test_a_disk_whose_syncs_become_slow_or_jittery_still_takes_a_modest_load(least_ms, most_ms):
     world = LoadedWorld(Capacities())

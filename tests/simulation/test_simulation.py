@@ -14,7 +14,7 @@ from tests.simulation.plan import AIMED_KINDS, ASYNC_PROFILES, BALANCE_PROFILES,
 
 KINDS = ("none", "quiet", "nodes", "managers", "network", "etcd", "clocks", "disks", "damage", "planned", "healing")
 SEEDS = {
-    "swarm": (25, 200),
+    "swarm": (27, 200),
     "all": (10, 100),
     "tasks": (4, 30),
     "outages": (5, 100),
@@ -35,12 +35,12 @@ SEEDS = {
 }
 """By profile: how many seeds CI runs, and how many there are with those of ``make test-long``."""
 QUICK_SEEDS = {
-    "swarm": 6,
-    "all": 2,
-    **dict.fromkeys(("tasks", "outages", "single", "shards", "async", "repairs", "files"), 1),
+    "swarm": 2,
+    "all": 1,
+    **dict.fromkeys(("tasks", "outages", "shards", "async", "repairs", "files"), 1),
 }
 """How many of them ``make test`` runs."""
-QUICK_REGRESSIONS, SHORT_REGRESSIONS = 3, 13
+QUICK_REGRESSIONS, SHORT_REGRESSIONS = 3, 16
 """``make test`` and CI run the newest seeds of seeds.txt. Changes of the plan make other runs of older ones."""
 ROOT = Path(__file__).parents[2]
 

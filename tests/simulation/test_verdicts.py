@@ -47,6 +47,7 @@ def test_a_takeover_that_waits_for_etcd() -> None:
     assert said(run) == "no-quorum stalled stalled"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("attributes", [{}, {"Acknowledge": "first"}])
 def test_a_manager_without_etcd_hands_its_queues_to_one_that_has_it(attributes: dict[str, str]) -> None:
     run = Script(fault("heirs_cut", LASTS_S, "c"), queues=3, attributes=attributes, think_us=SECOND // 2)
@@ -54,10 +55,12 @@ def test_a_manager_without_etcd_hands_its_queues_to_one_that_has_it(attributes: 
     assert run.longest_call_s() < 1
 
 
+@pytest.mark.slow
 def test_an_outage_of_etcd_moves_no_queue() -> None:
     assert Script(NO_ETCD, think_us=SECOND).history.takeovers == []
 
 
+@pytest.mark.slow
 def test_takeovers_that_begin_anew_are_no_progress() -> None:
     """At cluster version 1, an owner whose clock the nodes refuse resigns every second."""
     run = World(make_plan(56, "clocks"))

@@ -11,6 +11,8 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+
 from tests.gates import ROOT, gates, gates_by_promise, is_case_of
 
 
@@ -44,6 +46,7 @@ def test_every_promise_has_a_gate() -> None:
     assert re.findall(r"P\d+", " ".join(gates_by_promise())) == promises != []
 
 
+@pytest.mark.slow
 def test_ci_selects_every_case_of_every_gate() -> None:
     left = collect(*gates())
     assert [gate for gate in gates() if not any(is_case_of(case, gate) for case in left)] == []
@@ -55,6 +58,7 @@ def test_ci_selects_every_case_of_every_gate() -> None:
     assert left == set()
 
 
+@pytest.mark.slow
 def test_a_skipped_gate_fails_in_ci(tmp_path: Path) -> None:
     path, _, name = gates()[0].partition("::")
     (file := tmp_path / path).parent.mkdir(parents=True)

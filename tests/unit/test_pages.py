@@ -6,8 +6,10 @@ import re
 import subprocess
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
-FILE = re.compile(r"[\w./-]*\w\.py\b")
+FILE = re.compile(r"(?<![\w./-])[\w./-]*\w\.py\b")
 LINK = re.compile(r"\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
 FOREIGN = frozenset(
@@ -37,6 +39,7 @@ def tracked(*patterns: str) -> list[str]:
     return found.stdout.splitlines()
 
 
+@pytest.mark.medium
 def test_files_that_are_named_exist() -> None:
     """They may be named without the folders above them: ``shard/owner.py``."""
     known = {"/".join(path.split("/")[start:]) for path in tracked("*.py") for start in range(path.count("/") + 1)}
@@ -50,6 +53,7 @@ def test_files_that_are_named_exist() -> None:
     assert missing == []
 
 
+@pytest.mark.medium
 def test_links_between_pages_lead_somewhere() -> None:
     broken = []
     for path in tracked("*.md"):

@@ -229,6 +229,7 @@ assert all(call.result() for call in calls)
 """
 
 
+@pytest.mark.slow
 def test_the_blocking_client_survives_threads_and_forks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("GRPC_ENABLE_FORK_SUPPORT", raising=False)
     done = subprocess.run([sys.executable, "-c", FORKING], capture_output=True, text=True, timeout=90, check=False)

@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 import boto3
+import pytest
 
 from shadowq_dev.testing import ShadowQ
 
@@ -40,6 +41,7 @@ def test_in_a_child(shadowq):
 """
 
 
+@pytest.mark.slow
 def test_no_client_reaches_the_cluster_of_its_settings(shadowq: ShadowQ, tmp_path: Path) -> None:
     (tmp_path / "application.py").write_text(APPLICATION)
     (tmp_path / "test_application.py").write_text(TESTS)

@@ -36,6 +36,7 @@ def elsewhere() -> date:
     return DAY
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("group", [pytest.param("", marks=pytest.mark.long), "acme"])
 async def test_a_chain_fans_out_and_in(shadowq: ShadowQ, group: str) -> None:
     step = later.using(group=group)

@@ -224,6 +224,7 @@ async def test_an_invalid_frame_closes_the_link_and_others_are_informed(start_no
     await watcher.take(Sightings, lambda message: gone in message.sightings)
 
 
+@pytest.mark.medium
 async def test_a_silent_manager_is_reported(start_node, connect, monkeypatch) -> None:
     server = await start_node(DecidedStore())
     watcher = await connect(server, name="watcher", process_id=1)
@@ -373,6 +374,7 @@ class UntidyStore(DecidedStore):
         return self.left % 2 == 0
 
 
+@pytest.mark.slow
 async def test_a_nearly_full_disk_is_reclaimed_while_nothing_is_written(start_node, connect) -> None:
     store = UntidyStore()
     server = await start_node(store)

@@ -10,6 +10,8 @@ from collections import deque
 from types import FunctionType, ModuleType
 from typing import Any
 
+import pytest
+
 from distribution_manager.core.limits import SOURCES_CHECK_MS, TOMBSTONE_KEPT_MS
 from shadowq_dev.testing import ShadowQ
 from shadowq_tools.drills.workload import make_client
@@ -56,6 +58,7 @@ def use_queues(sqs: Any) -> list[str]:
     return urls
 
 
+@pytest.mark.medium
 def test_deleted_queues_leave_nothing_behind() -> None:
     with ShadowQ() as shadowq:
         sqs = make_client(shadowq.url)

@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 TEST = """
 import boto3
 
@@ -17,6 +19,7 @@ def test_orders(shadowq):
 """
 
 
+@pytest.mark.slow
 def test_pytest_finds_the_fixture_and_the_declared_queues(tmp_path: Path) -> None:
     (tmp_path / "pytest.ini").write_text("[pytest]\nshadowq_queues = queues.toml\n")
     (tmp_path / "queues.toml").write_text("[orders]")

@@ -168,6 +168,7 @@ def test_a_tag_with_a_dot_gets_a_warning(tmp_path: Path, caplog: pytest.LogCaptu
     assert caplog.messages == ["queues: orders: the tag app gets JSON: a name with a dot needs quotes"]
 
 
+@pytest.mark.slow
 def test_only_a_file_of_elasticmq_loads_the_parser_of_hocon() -> None:
     """It is a native library, and the fixture runs in the processes of other people's tests."""
     modules = "shadowq_dev.testing, shadowq_dev.__main__, distribution_manager.manager_process, shadow_nodes.server"

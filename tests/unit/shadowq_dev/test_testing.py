@@ -155,6 +155,7 @@ def test_a_reset_ends_the_polls_of_earlier_tests(shadowq: ShadowQ, sqs: Any) -> 
     assert "QueueUrls" not in sqs.list_queues()
 
 
+@pytest.mark.slow
 def test_time_that_passes_disturbs_no_client(shadowq: ShadowQ, sqs: Any) -> None:
     queue = sqs.create_queue(QueueName="orders", Attributes={"VisibilityTimeout": "43200"})["QueueUrl"]
     received: Counter[str] = Counter()

@@ -88,6 +88,7 @@ def upgrade(
     return done, json.loads((cloud / "cloud.json").read_text())["done"]
 
 
+@pytest.mark.slow
 def test_one_machine_after_the_other_region_by_region(cloud: Path) -> None:
     machines = {"node-1.b.q": "old", "manager-1.b.q": "old", "node-1.a.q": "old", "etcd.a.q": "new"}
     done, steps = upgrade(cloud, machines)
@@ -101,6 +102,7 @@ def test_one_machine_after_the_other_region_by_region(cloud: Path) -> None:
     ]
 
 
+@pytest.mark.medium
 def test_it_stops_where_health_is_missing(cloud: Path) -> None:
     machines = {"node-1.a.q": "old", "node-1.b.q": "old"}
     done, steps = upgrade(cloud, machines, broken="i-node-1.a.q", broken_since="new")
@@ -129,6 +131,7 @@ def test_nothing_is_outdated(cloud: Path) -> None:
     assert steps == ["apply -var=package=new", "ask i-manager-1.a.q"]
 
 
+@pytest.mark.slow
 def test_a_manager_leaves_its_balancer_first_and_the_next_waits_until_it_is_back(cloud: Path) -> None:
     machines = {"manager-1.a.q": "old", "manager-2.a.q": "old"}
     done, steps = upgrade(cloud, machines, groups="sqs grpc")
@@ -139,6 +142,7 @@ def test_a_manager_leaves_its_balancer_first_and_the_next_waits_until_it_is_back
     assert steps[7:9] == [f"deregister-targets {group} manager-1.a.q" for group in ("sqs", "grpc")]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("wait", "since", "replaced"),
     [("target-in-service", "old", 0), ("target-deregistered", "old", 0), ("target-in-service", "new", 1)],

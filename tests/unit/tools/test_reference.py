@@ -9,6 +9,7 @@ from tools.reference.__main__ import pages
 from tools.reference.markdown import ROOT, prose, table
 
 
+@pytest.mark.medium
 def test_no_page_is_stale_or_depends_on_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in {"COLUMNS": "40", "FORCE_COLOR": "1", "HOME": "/home/a", "XDG_CONFIG_HOME": "/b"}.items():
         monkeypatch.setenv(name, value)

@@ -66,6 +66,7 @@ def primaries(world: World) -> Counter[str]:
     return Counter(owner.record.primary for owner in world.managers["m1"].owners.values())
 
 
+@pytest.mark.medium
 def test_idle_queues_replace_a_dead_primary_a_few_at_a_time() -> None:
     world = crowded()
     world.crash("a")
@@ -76,6 +77,7 @@ def test_idle_queues_replace_a_dead_primary_a_few_at_a_time() -> None:
     assert primaries(world)["a"] == 0
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("nodes", ["a", "c", "bc", "abc"])
 def test_idle_owners_set_no_alarms_while_nodes_are_away(nodes: str) -> None:
     world = crowded()
@@ -87,6 +89,7 @@ def test_idle_owners_set_no_alarms_while_nodes_are_away(nodes: str) -> None:
     assert world.managers["m1"].alarms == before
 
 
+@pytest.mark.medium
 def test_a_node_that_returns_is_fenced_for_a_few_queues_at_a_time() -> None:
     world = crowded()
     world.crash("c")
@@ -99,6 +102,7 @@ def test_a_node_that_returns_is_fenced_for_a_few_queues_at_a_time() -> None:
     assert all(leader.is_current_voter("c") for leader in world.managers["m1"].core.ownership.leaders())
 
 
+@pytest.mark.slow
 def test_what_all_owners_keep_for_a_dead_node_has_one_bound(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replication_and_commit, "AWAY_WINDOWS_BYTES_MAX", 100_000)
     world = crowded()
@@ -117,6 +121,7 @@ def test_what_all_owners_keep_for_a_dead_node_has_one_bound(monkeypatch: pytest.
     assert manager.core.env.kept_windows_bytes == 0
 
 
+@pytest.mark.medium
 def test_a_link_that_breaks_for_a_moment_moves_no_primary() -> None:
     world = crowded()
     world.unlink("m1", "a")
@@ -126,6 +131,7 @@ def test_a_link_that_breaks_for_a_moment_moves_no_primary() -> None:
     assert primaries(world) == {"a": QUEUES}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("sent_before", [False, True])
 def test_a_queue_in_use_does_not_wait_for_its_turn(sent_before: bool) -> None:
     world = crowded()
@@ -137,6 +143,7 @@ def test_a_queue_in_use_does_not_wait_for_its_turn(sent_before: bool) -> None:
     assert [verdict for verdict, _, _ in answers] == [Verdict.DONE]
 
 
+@pytest.mark.medium
 def test_an_owner_that_was_not_told_yet_counts_no_answer_of_a_new_store() -> None:
     world = crowded()
     manager = world.managers["m1"]
@@ -168,6 +175,7 @@ def test_a_primary_that_was_slow_once_stays() -> None:
     assert world.record.primary == "a"
 
 
+@pytest.mark.slow
 def test_orphans_are_adopted_no_faster_than_their_takeovers_end() -> None:
     world = crowded(managers=2, version=2)
     world.delays["m2", "etcd"] = 1_500
@@ -179,6 +187,7 @@ def test_orphans_are_adopted_no_faster_than_their_takeovers_end() -> None:
     assert len(world.managers["m2"].core.ownership.leaders()) == QUEUES
 
 
+@pytest.mark.medium
 def test_takeovers_without_a_quorum_do_not_pile_up() -> None:
     world = crowded()
     for name in ("m1", "b", "c"):
@@ -188,6 +197,7 @@ def test_takeovers_without_a_quorum_do_not_pile_up() -> None:
     assert len(world.managers["m1"].owners) == ADOPTIONS_MAX
 
 
+@pytest.mark.medium
 def test_a_manager_that_restarts_gets_its_idle_queues_back() -> None:
     world = crowded(managers=2)
     world.crash("m1")
@@ -197,6 +207,7 @@ def test_a_manager_that_restarts_gets_its_idle_queues_back() -> None:
     assert len(world.managers["m1"].owners) == QUEUES
 
 
+@pytest.mark.medium
 def test_a_manager_that_stops_hands_over_what_was_used_last(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("distribution_manager.core.placement.handoff.HANDOFFS_AT_STOP_MAX", 1)
     world = crowded(managers=2)
@@ -204,6 +215,7 @@ def test_a_manager_that_stops_hands_over_what_was_used_last(monkeypatch: pytest.
     assert [message.shard for _, _, message in world.sent if isinstance(message, Handoff)] == [SHARD]
 
 
+@pytest.mark.medium
 def test_a_queue_that_etcd_lacks_is_found_on_any_page(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shadow_nodes.core.node.SHARDS_LISTED_PER_TICK", 10)
     world = crowded()
@@ -229,6 +241,7 @@ def test_timers_that_are_due_together_take_several_turns() -> None:
     assert [len(timers.take_due(1)) for _ in range(3)] == [TIMERS_PER_TURN_MAX, 1, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shards", [1, 3])
 def test_idle_consumers_of_one_queue_cost_linearly(shards: int) -> None:
     def cost(consumers: int) -> int:
@@ -256,6 +269,7 @@ def mentions(root: object, text: str) -> set[str]:
     return found
 
 
+@pytest.mark.slow
 def test_a_deleted_queue_leaves_nothing_in_managers_nodes_or_etcd() -> None:
     world = World(managers=2)
     for command in (SEND, Receive(1), Seal()):
@@ -277,6 +291,7 @@ def test_a_page_of_names_costs_the_same_wherever_it_begins() -> None:
     assert lines_run(lambda: next(directory.queue_names("q15"))) < QUEUES / 4
 
 
+@pytest.mark.slow
 def test_claims_of_many_shards_are_written_to_etcd_a_few_at_a_time() -> None:
     world = crowded(managers=2)
     world.delays["m2", "etcd"] = 4_000
@@ -290,6 +305,7 @@ def test_claims_of_many_shards_are_written_to_etcd_a_few_at_a_time() -> None:
     assert {record.owner for record, _ in core.directory.shards.values()} == {core.env.me}
 
 
+@pytest.mark.slow
 def test_orphans_are_left_to_the_first_successor_for_a_while() -> None:
     world = crowded(managers=3)
     world.crash("m1")
@@ -316,6 +332,7 @@ def idle_world(managers: int = 1) -> World:
     return world
 
 
+@pytest.mark.slow
 def test_queues_that_were_used_together_write_no_wave_of_entries_when_idle() -> None:
     world = crowded()
     before = {leader: leader.replication.last.seq for leader in world.managers["m1"].core.ownership.leaders()}
@@ -323,6 +340,7 @@ def test_queues_that_were_used_together_write_no_wave_of_entries_when_idle() -> 
     assert sum(leader.replication.last.seq - seq for leader, seq in before.items()) < QUEUES // 20
 
 
+@pytest.mark.slow
 def test_an_idle_manager_does_less_until_the_next_request() -> None:
     world = idle_world()
     core = world.managers["m1"].core
@@ -331,6 +349,7 @@ def test_an_idle_manager_does_less_until_the_next_request() -> None:
     assert lines_run(core.tick) + lines_run(core.tick) > 2 * 2 * idle
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("process", ["m1", "c"])
 def test_a_failure_ends_idleness(process: str) -> None:
     world = idle_world(managers=2)
@@ -341,6 +360,7 @@ def test_a_failure_ends_idleness(process: str) -> None:
     assert world.managers["m2"].core.env.idleness.is_idle == (process == "m1"), "a missing node may need a repair"
 
 
+@pytest.mark.medium
 def test_an_idle_manager_logs_a_step_of_the_clocks_at_its_full_pace() -> None:
     world = idle_world()
     for process in (*world.nodes.values(), *world.managers.values()):

@@ -141,6 +141,7 @@ def test_receives_do_not_wait_for_a_target_that_is_out_of_reach() -> None:
     assert world.ask(Receive(1), within_ms=20)[1] == Batch([]), "c is a dead letter now"
 
 
+@pytest.mark.slow
 def test_dead_letters_still_arrive_after_an_operator_has_accepted_older_disks() -> None:
     """P9: the target queue lives elsewhere, and knows outbox numbers that the queue has forgotten."""
     world = World(spares="def")

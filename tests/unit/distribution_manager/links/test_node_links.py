@@ -55,6 +55,7 @@ async def test_messages_that_are_sent_together_share_a_frame(
     assert node.frames[1:] == [[Ping(number) for number in range(100)]]
 
 
+@pytest.mark.medium
 async def test_many_large_messages_are_split_into_frames(
     make_links: Callable[..., NodeLinks], node: FakeNode, journal: Journal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -175,6 +176,7 @@ async def test_an_error_in_a_callback_breaks_only_its_link(
     assert any(record.exc_info for record in caplog.records)
 
 
+@pytest.mark.slow
 async def test_a_killed_process_is_noticed_in_milliseconds(links: NodeLinks, journal: Journal, tmp_path: Path) -> None:
     options = ["--node", "n1", "--region", "r1", "--cluster", "c", "--data", str(tmp_path), "--listen", "127.0.0.1:0"]
     command = [sys.executable, "-m", "shadow_nodes", *options]

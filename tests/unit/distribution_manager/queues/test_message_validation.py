@@ -47,6 +47,7 @@ def test_texts_may_have_only_the_characters_of_xml(text: str) -> None:
     assert accepts(check_characters, text) == valid
 
 
+@pytest.mark.slow
 def test_both_ways_to_check_a_text_agree_on_every_character() -> None:
     refused = [code for code in range(0x110000) if not is_xml_text(chr(code))]
     assert refused == [code for code in range(0x110000) if find_invalid_character(chr(code))]
@@ -65,6 +66,7 @@ def test_fifo_ids(text: str) -> None:
     assert accepts(check_id, text, "MessageGroupId") == bool(re.fullmatch("[!-~]{1,128}", text))
 
 
+@pytest.mark.medium
 @given(st.lists(st.tuples(anything, anything, st.one_of(anything, st.binary()))))
 def test_attributes_are_packed(attributes: list[Attribute]) -> None:
     assert unpack_attributes(pack_attributes(attributes)) == attributes

@@ -257,6 +257,7 @@ def test_the_outbox_can_be_read_at_each_step_of_a_checkpoint_that_deletes_its_fo
     assert read == [BODIES, BODIES]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("restores", [True, False], ids=["restore", "another dead-letter queue"])
 def test_a_stored_outbox_gets_other_targets_with_little_memory(node: Node, restores: bool) -> None:
     node.do(*redriven(node, 2), Upgrade(3))
@@ -269,6 +270,7 @@ def test_a_stored_outbox_gets_other_targets_with_little_memory(node: Node, resto
     assert bodies(node.replica.machine.outbox(0, COUNT)) == BODIES
 
 
+@pytest.mark.slow
 def test_copies_for_a_queue_that_takes_nothing_leave_the_memory(node: Node) -> None:
     subscribers = tuple(Subscriber(f"s{number}") for number in range(2))
     node.do(Upgrade(2), Configure(Settings(1, subscribers=subscribers, keeps_originals=False)))
@@ -457,6 +459,7 @@ def test_a_due_checkpoint_copies_deleted_messages_only_when_it_is_overdue(
         assert [one.content.body for one in batch.messages] == bodies
 
 
+@pytest.mark.slow
 def test_a_checkpoint_that_was_put_off_fits_into_the_reserve(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """With the real bounds. An encrypted store copies large bodies that follow small ones in their entry."""
     monkeypatch.undo()

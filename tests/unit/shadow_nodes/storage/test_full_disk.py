@@ -271,6 +271,7 @@ def test_a_copy_leaves_the_reserve_and_gives_its_space_back(disk: Path, kind: ty
     store.close()
 
 
+@pytest.mark.medium
 def test_a_store_opens_on_a_full_disk_although_its_database_has_to_grow(
     disk: Path, tmp_path: Path, kind: type[SqliteStore | LogStore]
 ) -> None:
@@ -332,6 +333,7 @@ def test_the_reserve_is_used_for_a_write_and_allocated_again(disk: Path) -> None
         assert again.reserve.held
 
 
+@pytest.mark.medium
 def test_committed_data_stays_in_the_log_while_the_database_cannot_grow(disk: Path) -> None:
     """The write-ahead log reuses its space, but folding it into the database needs more."""
     store = SqliteStore(disk / "data")
@@ -415,6 +417,7 @@ def test_a_disk_has_room_again_only_with_a_clear_margin() -> None:
     assert disk_has_room(7 * MIB, 32 * MIB, True), "on a small disk, a fraction is enough"
 
 
+@pytest.mark.medium
 def test_late_rows_that_find_no_room_change_nothing_and_can_be_retried(
     tmp_path: Path, kind: type[SqliteStore | LogStore]
 ) -> None:

@@ -86,6 +86,7 @@ def names(specimen: Path) -> list[str]:
     return sorted(path.name for path in (specimen / "killed").glob(SEGMENTS))
 
 
+@pytest.mark.slow
 def test_flipped_bits_in_the_log_are_noticed(specimen: Path, tmp_path: Path) -> None:
     chance = random.Random(1)
     shutil.copytree(specimen / "killed", tmp_path / "whole")
@@ -142,6 +143,7 @@ def test_a_log_that_lacks_something_is_refused(specimen: Path, tmp_path: Path) -
     assert opened(tmp_path / "older") == REFUSED, "an acknowledged commit is lost"
 
 
+@pytest.mark.medium
 def test_a_commit_that_a_power_loss_interrupted_is_dropped(specimen: Path, tmp_path: Path) -> None:
     """Any of its blocks may be missing. It was never acknowledged, so the mark does not have it."""
     shutil.copytree(specimen / "before_last", tmp_path / "before")
@@ -260,6 +262,7 @@ def test_mostly_dead_segments_are_emptied(tmp_path: Path) -> None:
     store.close()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("size_bytes", [0, 100, 1_000])
 def test_half_dead_segments_are_not_emptied_in_turns_for_ever(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size_bytes: int
@@ -310,6 +313,7 @@ def test_reading_outcomes_does_not_wait_for_a_fold(tmp_path: Path, monkeypatch: 
     store.close()
 
 
+@pytest.mark.slow
 def test_a_thread_can_ask_for_the_newest_segment_while_others_go(tmp_path: Path, eager_threads: None) -> None:
     """The event loop asks whether the next write is long, while a snapshot's thread folds."""
     log = SegmentLog(tmp_path, lambda: False)

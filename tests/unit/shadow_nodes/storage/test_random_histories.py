@@ -237,6 +237,7 @@ def counted_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sqlite, "RECLAIM_SECONDS", 3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seed", [seed if seed in SHORT_SEEDS else pytest.param(seed, marks=pytest.mark.long) for seed in SEEDS]
 )

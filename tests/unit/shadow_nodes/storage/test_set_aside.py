@@ -47,6 +47,7 @@ for number, data in enumerate(map(pathlib.Path, sys.argv[2:]), 1):
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "release", [one for one in with_commits() if one.cluster_version < 4], ids=lambda one: one.version
 )

@@ -122,6 +122,7 @@ async def test_a_long_log_is_copied_in_small_parts(start_node, connect, monkeypa
     await until(lambda: target.metrics.pulls == {"entries": 2, "complete": 1})  # two requests of up to 4 MiB
 
 
+@pytest.mark.medium
 async def test_catching_up_by_a_snapshot_and_then_the_log(start_node, connect, stores, caplog, monkeypatch) -> None:
     monkeypatch.setattr("shadow_nodes.transfer.catch_up_download.PROGRESS_SECONDS", 0)
     caplog.set_level("INFO")

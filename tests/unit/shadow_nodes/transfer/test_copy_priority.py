@@ -77,6 +77,7 @@ def test_the_share_of_time_in_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     assert [meter.measure(0, 0).disk_busy for _ in range(2)] == [0.75, 0]
 
 
+@pytest.mark.medium
 async def test_a_backlog_of_large_messages_gets_small_checkpoints(start_node, connect) -> None:
     node = await start_node(MemoryStore("a"))
     manager = await connect(node)

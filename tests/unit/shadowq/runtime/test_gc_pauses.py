@@ -29,6 +29,7 @@ def gc_pauses() -> Iterator[GcPauses]:
     gc.collect()
 
 
+@pytest.mark.medium
 def test_what_survives_a_full_collection_is_frozen(gc_pauses: GcPauses) -> None:
     kept = [Ring() for _ in range(1_000)]
     assert any(one is kept[-1] for one in gc.get_objects())
@@ -36,6 +37,7 @@ def test_what_survives_a_full_collection_is_frozen(gc_pauses: GcPauses) -> None:
     assert not any(type(one) is Ring for one in gc.get_objects())  # it leaves frozen objects out
 
 
+@pytest.mark.slow
 def test_an_unfrozen_cycle_is_freed_by_the_next_collection(gc_pauses: GcPauses) -> None:
     ring = Ring()
     gone = weakref.ref(ring)
@@ -44,6 +46,7 @@ def test_an_unfrozen_cycle_is_freed_by_the_next_collection(gc_pauses: GcPauses) 
     assert gone() is None
 
 
+@pytest.mark.slow
 def test_a_frozen_cycle_is_freed_once_everything_is_unfrozen(gc_pauses: GcPauses) -> None:
     ring = Ring()
     gone = weakref.ref(ring)
@@ -54,6 +57,7 @@ def test_a_frozen_cycle_is_freed_once_everything_is_unfrozen(gc_pauses: GcPauses
     assert gone() is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("slack", "shards"), [(200_000, 0), (-(1 << 40), 1 << 40)])
 def test_nothing_is_unfrozen_while_few_objects_are_frozen_or_shards_explain_them(slack: int, shards: int) -> None:
     gc_pauses = GcPauses(slack, 1, shards=lambda: shards)
@@ -84,6 +88,7 @@ def test_no_collection_of_a_growing_process_meets_many_objects() -> None:
         gc_pauses.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("is_crowded", "resident_bytes", "cgroup_mib", "is_freed"),
     [

@@ -21,6 +21,7 @@ def measured(value: Any) -> tuple[int, int]:
     return max(len(inner), 1) + sum(count for count, _ in inner), 1 + max((depth for _, depth in inner), default=0)
 
 
+@pytest.mark.slow
 @given(st.lists(VALUES, max_size=4))
 def test_the_bounds_are_exact_whatever_the_strings_contain(value: list[Any]) -> None:
     text, (count, depth) = json.dumps(value), measured(value)

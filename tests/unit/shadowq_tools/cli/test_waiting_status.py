@@ -102,6 +102,7 @@ def lagging(*, behind: bool = False) -> dict[str, Any]:
     return made
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("trouble", [lagging(behind=True), report(replica=None)], ids=["behind", "late"])
 def test_the_waits_of_a_rolling_restart_do_not_pass_just_after_a_snapshot(answers, trouble):
     (wait_s,) = re.findall(r"status --wait-s (\d+)", (TEMPLATES / "install.sh").read_text())

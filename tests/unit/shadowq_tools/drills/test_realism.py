@@ -48,6 +48,7 @@ def test_each_kindness_is_named(drill: Facts, remark: str) -> None:
     assert (remark in found, kinder(real())) == (True, [])
 
 
+@pytest.mark.slow
 def test_all_files_name_distances_and_members(tmp_path: Path) -> None:
     make_key(tmp_path / "key")
     drill = journal(str(tmp_path / "key"))

@@ -95,6 +95,7 @@ def folder(original: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> P
     return shutil.copytree(original, tmp_path / "report")
 
 
+@pytest.mark.slow
 def test_html_and_pdf_name_the_lost_message_and_take_no_markup(folder: Path) -> None:
     html = (folder / "report.html").read_text("utf-8")
     pdf = "".join(page.extract_text() for page in PdfReader(folder / "report.pdf").pages)
@@ -108,6 +109,7 @@ def test_a_drill_that_got_no_load_has_a_report_too(original: Path, tmp_path: Pat
     assert {one.result for one in write_report(tmp_path, drill, []).checks} == {"not shown"}
 
 
+@pytest.mark.slow
 def test_any_changed_or_missing_file_is_found(folder: Path) -> None:
     for path in list(folder.iterdir()):
         data = path.read_bytes()

@@ -67,6 +67,7 @@ def test_another_process_chooses_no_port_of_a_cluster_that_is_about_to_start(mon
     assert subprocess.check_output([sys.executable, "-c", CHOOSE, *map(str, state.taken_ports)], text=True) == ""
 
 
+@pytest.mark.slow
 def test_a_process_does_not_choose_a_port_twice():
     chosen = [ports.free_ports(1)[0] for _ in range(300)]
     assert len(set(chosen)) == len(chosen)

@@ -58,6 +58,7 @@ def wheel(version: str) -> str:
     return name
 
 
+@pytest.mark.medium
 def test_later_runs_change_only_what_they_are_asked_to() -> None:
     init(*HOSTS, "--package", wheel("1"), "--extras=s3", "--alerts=http://pager.test", "--days=30")
     assert init() == set()
@@ -162,6 +163,7 @@ def test_a_lost_secret_is_not_replaced(name: str, capsys: pytest.CaptureFixture[
     assert f"{name} is missing" in refusal(capsys, "--renew")
 
 
+@pytest.mark.medium
 def test_wrong_settings_are_refused(capsys: pytest.CaptureFixture[str]) -> None:
     init(*HOSTS)
     for line, message in (

@@ -75,6 +75,7 @@ class NarrowWorld(CrowdedWorld):
         return sum(len(entry) for append in appends for entry in append.entries)
 
 
+@pytest.mark.slow
 def test_a_slow_link_stays_full_with_a_short_queue_and_delays_nobody() -> None:
     world = NarrowWorld("c")
     world.flood(2, 2_000)
@@ -92,6 +93,7 @@ def test_a_slow_link_stays_full_with_a_short_queue_and_delays_nobody() -> None:
     assert world.managers["m1"].core.env.kept_windows_bytes == 0
 
 
+@pytest.mark.slow
 def test_a_longer_route_is_not_taken_for_a_queue(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(link_credit, "BASE_KEPT_MS", 2_500)
     world = NarrowWorld("c")
@@ -113,6 +115,7 @@ def test_a_slow_disk_gets_a_bounded_backlog(monkeypatch: pytest.MonkeyPatch) -> 
     assert world.log_end(world.loud) == world.replication(world.loud).last.seq
 
 
+@pytest.mark.medium
 def test_held_followers_share_one_budget_and_copy_beyond_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replication_and_commit, "KEPT_WINDOWS_BYTES_MAX", 3 * MIB)
     world = NarrowWorld("c")
@@ -125,6 +128,7 @@ def test_held_followers_share_one_budget_and_copy_beyond_it(monkeypatch: pytest.
     assert any(isinstance(one, Learn) for *_, one in world.sent)
 
 
+@pytest.mark.slow
 def test_a_replica_that_returns_to_a_busy_link_streams_again_and_stops_copying() -> None:
     world = NarrowWorld("c")
     world.crash("c")

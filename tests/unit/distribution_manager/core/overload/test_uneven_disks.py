@@ -37,6 +37,7 @@ def flood(cost, link_rate, written_ms):
     return len(latencies) * cost / (CAPACITY * RUN_MS), sorted(latencies)[int(0.99 * len(latencies))]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("slow_share", "slow_ms"), [(0.01, 100), (0.02, 50), (0.1, 50), (0.2, 40)])
 def test_an_uneven_disk_does_not_keep_the_link_from_filling(slow_share, slow_ms):
     chance = random.Random(0)
@@ -47,6 +48,7 @@ def test_an_uneven_disk_does_not_keep_the_link_from_filling(slow_share, slow_ms)
     assert fmean(flood(25_000, CAPACITY, written_ms)[0] for _ in range(6)) > 0.8
 
 
+@pytest.mark.medium
 def test_a_saturated_node_that_stalls_for_its_checkpoints_does_not_ratchet_the_window_up():
     chance = random.Random(0)
 

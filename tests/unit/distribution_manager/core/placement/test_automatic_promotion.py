@@ -43,6 +43,7 @@ def test_a_load_below_the_threshold_causes_no_promotion() -> None:
     assert world.promotions == []
 
 
+@pytest.mark.medium
 def test_a_load_over_the_threshold_moves_primary_and_owner_to_the_clients() -> None:
     world = PromotionWorld()
     world.drive("a", 2_000, steady(20))
@@ -56,6 +57,7 @@ def test_a_load_over_the_threshold_moves_primary_and_owner_to_the_clients() -> N
     assert "threshold 50" in world.moves[0].why
 
 
+@pytest.mark.medium
 def test_a_load_over_the_threshold_moves_a_queue_even_if_a_shadow_answers_its_clients_as_quickly() -> None:
     world = PromotionWorld(one_way_ms=8)
     world.drive("b", 20_000, steady(100))
@@ -82,6 +84,7 @@ def test_load_makes_no_move_that_the_clients_or_the_same_load_would_undo() -> No
     assert {(60, "b", "a"), (80, "a", "b")} <= moves
 
 
+@pytest.mark.medium
 def test_a_short_spike_causes_no_promotion() -> None:
     world = PromotionWorld(msgspec.structs.replace(QUICK, timing=msgspec.structs.replace(QUICK.timing, after_ms=8_000)))
     world.drive("b", 20_000, lambda ms: 150 if 5_000 <= ms < 7_000 else 20)
@@ -97,6 +100,7 @@ def test_a_shard_does_not_move_while_the_record_of_a_node_is_missing() -> None:
     assert world.failed() == 0
 
 
+@pytest.mark.slow
 def test_a_rising_load_causes_a_promotion_before_its_peak() -> None:
     """From 10 messages a second to 100 in 40 s. The rate itself reaches the threshold after 27 s."""
     world = PromotionWorld(msgspec.structs.replace(QUICK, defaults=Thresholds(message_rate=70)))
@@ -108,6 +112,7 @@ def test_a_rising_load_causes_a_promotion_before_its_peak() -> None:
     assert world.failed() == 0
 
 
+@pytest.mark.slow
 def test_a_load_that_oscillates_around_the_threshold_causes_one_promotion() -> None:
     world = PromotionWorld()
     world.drive("b", 120_000, lambda ms: 55 + 20 * math.sin(2 * math.pi * ms / 12_000))
@@ -115,6 +120,7 @@ def test_a_load_that_oscillates_around_the_threshold_causes_one_promotion() -> N
     assert world.failed() == 0
 
 
+@pytest.mark.slow
 def test_a_load_that_follows_the_primary_causes_one_promotion_per_cooldown() -> None:
     """The primary's node is always busy. Without a cool-down, the primary would move all the time."""
     world = PromotionWorld(msgspec.structs.replace(QUICK, defaults=Thresholds(cpu=0.8)), one_way_ms=3)
@@ -128,6 +134,7 @@ def test_a_load_that_follows_the_primary_causes_one_promotion_per_cooldown() -> 
     assert world.failed() == 0
 
 
+@pytest.mark.medium
 def test_there_is_no_promotion_if_no_other_replica_would_be_better() -> None:
     world = PromotionWorld()
     world.drive("a", 20_000, steady(100))
@@ -161,6 +168,7 @@ def test_a_disk_that_fills_up_causes_a_promotion_before_it_is_full() -> None:
     assert free > 0.1
 
 
+@pytest.mark.medium
 def test_a_lagging_replica_is_not_promoted() -> None:
     """The replica's node is up, but gets no entries. So a move to it does not even begin."""
     world = PromotionWorld()
@@ -171,6 +179,7 @@ def test_a_lagging_replica_is_not_promoted() -> None:
     assert world.moves == []
 
 
+@pytest.mark.medium
 def test_a_shard_leaves_a_cut_link_but_not_for_the_region_behind_it() -> None:
     world = PromotionWorld()
     world.drive("a", 1_000, steady(10))
@@ -188,6 +197,7 @@ def test_a_shard_stays_behind_a_cut_link_if_its_clients_are_on_this_side() -> No
     assert world.promotions == []
 
 
+@pytest.mark.medium
 def test_a_queue_does_not_leave_its_preferred_region_for_its_clients() -> None:
     world = PromotionWorld(PreferredPrimaryRegion="a")
     world.drive("b", 15_000, steady(100))
@@ -203,6 +213,7 @@ def test_a_queues_own_threshold_overrides_the_default() -> None:
 # --- ack latency -----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.medium
 def test_slow_acknowledgements_cause_a_promotion() -> None:
     """The first owner is far from the other regions, which are near each other."""
     world = PromotionWorld(msgspec.structs.replace(QUICK, defaults=Thresholds(ack_latency_ms=300)))
@@ -218,6 +229,7 @@ def test_slow_acknowledgements_cause_a_promotion() -> None:
 # --- move slots -----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.medium
 def test_promotions_need_a_free_move_slot_and_a_dead_manager_frees_its_slots() -> None:
     world = PromotionWorld()
     world.drive("a", 1_000, steady(10))
@@ -266,6 +278,7 @@ def _leased(key: str, value: bytes):  # type: ignore[no-untyped-def]
 # --- clients ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_the_primary_follows_its_clients_after_a_long_time() -> None:
     world = PromotionWorld(NO_THRESHOLDS)
     world.drive("a", 1_000, steady(100))
@@ -281,6 +294,7 @@ def test_the_primary_follows_its_clients_after_a_long_time() -> None:
 # --- failback --------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.medium
 def test_a_queue_returns_to_its_preferred_region_after_this_was_healthy_for_a_while() -> None:
     world = PromotionWorld(
         msgspec.structs.replace(NO_THRESHOLDS, cooldown_ms=2_000), PreferredPrimaryRegion="a", Failback="true"

@@ -48,6 +48,7 @@ def with_queues(count: int, nodes: str = "a b c", **settings: int) -> CrowdedWor
     return world
 
 
+@pytest.mark.slow
 def test_a_new_node_gets_its_share_a_few_at_a_time_and_nothing_moves_twice() -> None:
     world, learners = CrowdedWorld(), []
     for nodes in ("a b c", "b a c", "c b a") * 4:
@@ -65,6 +66,7 @@ def test_a_new_node_gets_its_share_a_few_at_a_time_and_nothing_moves_twice() -> 
     world.check_messages()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("region", "abc")
 def test_a_replica_moves_under_a_steady_load_and_both_logs_say_why(region: str) -> None:
     world = with_queues(2)
@@ -83,6 +85,7 @@ def test_a_replica_moves_under_a_steady_load_and_both_logs_say_why(region: str) 
     world.check_messages()
 
 
+@pytest.mark.slow
 def test_the_load_of_all_managers_counts_and_replicas_follow_it_when_it_shifts() -> None:
     world = CrowdedWorld()
     world.add_node("a2", "a")
@@ -101,6 +104,7 @@ def test_the_load_of_all_managers_counts_and_replicas_follow_it_when_it_shifts()
     world.check_messages()
 
 
+@pytest.mark.slow
 def test_neither_one_busy_queue_nor_a_load_that_swings_moves_anything() -> None:
     world = CrowdedWorld(after_ms=5_000)
     world.add_node("a2", "a")
@@ -161,6 +165,7 @@ def test_what_keeps_replicas_where_they_are(obstacle: str) -> None:
     assert len(world.moves()) == (obstacle == "none")
 
 
+@pytest.mark.slow
 def test_a_deep_queue_moves_only_for_load_and_last(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node_balance, "DEEP_MESSAGES", 0)
     world = with_queues(2)
@@ -237,6 +242,7 @@ def test_the_next_owner_brings_the_balance_if_a_manager_dies_during_a_move() -> 
     world.check_messages()
 
 
+@pytest.mark.medium
 def test_a_shard_that_has_moved_needs_no_more_plans(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its record names the former node for ever, and a busy owner is woken every millisecond."""
     world = CrowdedWorld()
@@ -249,6 +255,7 @@ def test_a_shard_that_has_moved_needs_no_more_plans(monkeypatch: pytest.MonkeyPa
     world.check_messages()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("case", ["alone", "among many", "its record is written late"])
 def test_a_restored_etcd_names_only_nodes_that_the_shard_has_left(case: str) -> None:
     """The autoscaler writes the record of a shard that is younger than the backup, with its first replica set."""
@@ -309,6 +316,7 @@ def test_new_queues_are_spread_before_they_are_used_and_avoid_a_busy_node() -> N
 # --- cost ----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.medium
 def test_queues_that_have_moved_are_idle_again() -> None:
     world = with_queues(4)
     world.add_node("a2", "a")
@@ -318,6 +326,7 @@ def test_queues_that_have_moved_are_idle_again() -> None:
     assert (world.counts("a", "a2"), world.managers["m1"].alarms) == ([2, 2], alarms)
 
 
+@pytest.mark.slow
 def test_a_gap_that_no_shard_can_narrow_costs_the_same_with_many_queues() -> None:
     def cost(queues: int) -> int:
         world = CrowdedWorld()
@@ -331,6 +340,7 @@ def test_a_gap_that_no_shard_can_narrow_costs_the_same_with_many_queues() -> Non
     assert 0 < cost(500) < 1.5 * cost(100)
 
 
+@pytest.mark.medium
 @given(st.lists(st.tuples(st.sampled_from("xyz"), st.sampled_from([0, 60, 600, 3_000, 20_000])), max_size=30))
 def test_moves_come_to_an_end_whichever_is_chosen(replicas: list[tuple[str, int]]) -> None:
     shares = NodeShares(Counter(), Counter(node for node, _ in replicas))

@@ -17,6 +17,7 @@ def short_rounds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(owner_balancer, "ROUND_MS", 2_000)
 
 
+@pytest.mark.medium
 def test_a_manager_that_is_back_gets_its_shard_again() -> None:
     world = ShardedWorld(4, managers=4)
 
@@ -31,6 +32,7 @@ def test_a_manager_that_is_back_gets_its_shard_again() -> None:
     world.wait(lambda: owned() == [1, 1, 1, 1], step_ms=500)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("shares_port", "moved"), [(True, [30]), (False, [])])
 def test_queues_are_spread_by_load_once_and_only_behind_a_shared_port(
     monkeypatch: pytest.MonkeyPatch, shares_port: bool, moved: list[int]
@@ -79,6 +81,7 @@ def owned_after_load(world: World, rates: dict[str, list[int]], *, spread: bool)
     return {name: [rate for rate, home in homes.items() if home in world.managers[name].owners] for name in rates}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("after_ms", "moved"), [(1, [30]), (0, [])])
 def test_shards_of_different_queues_are_spread_by_load_unless_that_is_turned_off(
     monkeypatch: pytest.MonkeyPatch, after_ms: int, moved: list[int]
@@ -87,6 +90,7 @@ def test_shards_of_different_queues_are_spread_by_load_unless_that_is_turned_off
     assert owned_after_load(World(4), {"m1": [30, 20, 12], "m4": []}, spread=True)["m4"] == moved
 
 
+@pytest.mark.slow
 def test_a_manager_with_one_huge_queue_does_not_keep_the_next_from_giving(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(World, "shares_port", True)
     owned = owned_after_load(World(7), {"m1": [70], "m4": [21, 20], "m7": []}, spread=False)

@@ -32,6 +32,7 @@ def saturated(config: PromotionConfig = SOON, **attributes: str) -> PromotionWor
     return world
 
 
+@pytest.mark.slow
 def test_many_new_queues_move_to_their_clients_within_a_minute_by_default() -> None:
     world = saturated(DEFAULTS, PreferredPrimaryRegion="a")
     clients = {world.add_queue(): region for region in "a" + "bc" * 35}
@@ -93,6 +94,7 @@ def test_bytes_count_for_a_link_and_calls_for_a_cpu(bottleneck: Bottleneck, larg
     assert world.owner == owner
 
 
+@pytest.mark.medium
 def test_bursts_move_nothing() -> None:
     world = PromotionWorld(SOON)
     for second in range(30):
@@ -127,6 +129,7 @@ def test_a_manager_of_an_older_release_is_no_target() -> None:
     assert world.moves == []
 
 
+@pytest.mark.slow
 def test_queues_that_all_regions_use_spread_and_saturate_no_target() -> None:
     world = PromotionWorld(replace(SOON, cooldown_ms=0))
     shards = [SHARD, *(world.add_queue() for _ in range(9))]
@@ -144,6 +147,7 @@ def test_queues_that_all_regions_use_spread_and_saturate_no_target() -> None:
     assert world.failed() == 0
 
 
+@pytest.mark.medium
 def test_operators_can_switch_it_off() -> None:
     never = replace(SOON, defaults=Thresholds())
     for world in (saturated(never), saturated(PromotionCpuPercent="0")):
@@ -161,6 +165,7 @@ def test_the_cooldown_holds_except_after_a_failover(cause: str, owner: str) -> N
     assert world.owner == owner
 
 
+@pytest.mark.medium
 def test_failback_waits_until_the_former_owner_is_no_longer_saturated() -> None:
     config = replace(SOON, cooldown_ms=1_000, failback_after_ms=2_000)
     world = saturated(config, PreferredPrimaryRegion="a", Failback="true")

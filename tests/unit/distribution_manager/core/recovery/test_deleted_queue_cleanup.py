@@ -32,6 +32,7 @@ def test_etcd_does_not_grow_with_each_deletion() -> None:
     assert tombstone_key(OTHER_ID) not in world.etcd._items
 
 
+@pytest.mark.slow
 def test_it_is_remembered_while_a_node_may_still_hold_it() -> None:
     world = World(managers=2)
     world.ask(Send([Content("x")]))
@@ -70,6 +71,7 @@ def test_etcd_does_not_fill_with_queues_that_live_for_a_moment(monkeypatch: pyte
     assert not all(tombstone_key(queue_id) in world.etcd._items for queue_id in old)
 
 
+@pytest.mark.slow
 def test_an_answer_from_before_the_deletion_does_not_count() -> None:
     """It may have been under way when the node had not heard of the deletion, and might still forget it in a crash."""
     world = World(managers=1)
@@ -86,6 +88,7 @@ def test_an_answer_from_before_the_deletion_does_not_count() -> None:
     assert tombstone_key(OTHER_ID) not in world.etcd._items
 
 
+@pytest.mark.slow
 def test_a_node_that_has_a_deleted_queue_again_erases_it() -> None:
     """Its disk may have been set back to when it was a member, so the tombstone does not name it."""
     world = World(managers=1)
@@ -97,6 +100,7 @@ def test_a_node_that_has_a_deleted_queue_again_erases_it() -> None:
     assert SHARD not in world.nodes["c"].core.replicas
 
 
+@pytest.mark.slow
 def test_a_queue_that_is_back_in_a_restored_etcd_is_not_erased() -> None:
     """P9: clients use it again, while a manager that has not read the restored etcd yet still knows its tombstone."""
     world = World(managers=2)
@@ -164,6 +168,7 @@ def test_shards_that_a_restored_etcd_lacked_at_the_deletion_are_erased_too() -> 
     assert not world.nodes["c"].core.replicas
 
 
+@pytest.mark.slow
 def test_an_empty_replica_that_a_late_fence_has_made_is_erased_too() -> None:
     world = World()
     world.ask(Send([Content("x")]))

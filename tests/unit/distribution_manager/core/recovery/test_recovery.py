@@ -157,6 +157,7 @@ def disaster(seed: int) -> set[str]:
     return missing
 
 
+@pytest.mark.slow
 def test_all_before_the_stated_time_is_kept_and_the_rest_is_exported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(salvaging, "PAGE_MESSAGES_MAX", 7)
     assert sum(len(disaster(seed)) for seed in SEEDS) > 20
@@ -208,6 +209,7 @@ def test_empty_stores_are_no_quorum_and_become_shadows(world: World) -> None:
     assert (world.members, held(world, "a"), held(world, "b")) == ("abc", ["first"], ["first"])
 
 
+@pytest.mark.medium
 def test_of_two_survivors_the_more_recent_one_counts() -> None:
     world = World(managers=3, spares="de")
     world.ask(send("first"))
@@ -224,6 +226,7 @@ def test_of_two_survivors_the_more_recent_one_counts() -> None:
     assert (world.members, held(world, "c")) == ("ce", ["first", "second"])
 
 
+@pytest.mark.medium
 def test_the_export_follows_the_recovery_that_kept_the_least() -> None:
     world = World(managers=3, spares="de")
     world.ask(send("first"))
@@ -286,6 +289,7 @@ def test_a_shard_without_a_log_begins_empty_even_on_a_former_replica(world: Worl
     assert (held(world, "c"), exported(world, "a", Cut())) == (["new"], ["first"])
 
 
+@pytest.mark.medium
 def test_no_shard_begins_outside_its_allowed_regions(world: World) -> None:
     only_a = replace(world.queue, shadow_factor=0, attributes={"AllowedRegions": "a"}, version=2)
     world.put(meta_key(QUEUE_ID), encode_record(only_a))
@@ -406,6 +410,7 @@ def test_a_lost_side_that_only_replaced_its_etcd_does_not_win(world: World) -> N
     assert world.ask(send("second"), manager="m3")[0] is Verdict.DONE
 
 
+@pytest.mark.medium
 def test_a_quarantined_replica_is_not_erased() -> None:
     world = World(managers=3, spares="de")
     world.ask(send("first"))

@@ -30,6 +30,7 @@ def messages(world: World) -> int:
     return world.nodes["a"].core.replicas[SHARD].machine.messages()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("managers_restart", [False, True])
 def test_a_restored_etcd_does_not_make_messages_expire(managers_restart: bool) -> None:
     """P9: the retention period was a minute when the backup was made, and is an hour since."""
@@ -67,6 +68,7 @@ def test_neither_a_wrong_clock_nor_a_longer_retention_makes_a_former_record_coun
     assert world.nodes["a"].core.replicas[SHARD].machine.settings.retention_ms == MINUTE_MS
 
 
+@pytest.mark.medium
 def test_a_question_for_the_counts_brings_the_record_of_a_queue_without_an_owner_back() -> None:
     """The restored etcd names an owner that lives, but has handed the queue over since. The next owner was stopped."""
     world = World(managers=2)

@@ -169,6 +169,7 @@ def test_a_shard_from_before_gets_the_record_when_the_upgrade_is_finished() -> N
     assert records == [1, 1, 1], "the log is in a checkpoint by now"
 
 
+@pytest.mark.medium
 def test_queues_that_etcd_knows_are_not_offered() -> None:
     """Neither are deleted ones, nor those whose record cannot be read. Nodes are rarely asked."""
     world = World()

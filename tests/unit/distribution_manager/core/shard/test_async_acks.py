@@ -170,6 +170,7 @@ def test_the_loss_of_a_region_is_counted_when_its_node_returns(
     assert [loss.queue for loss in world.nodes["a"].core.losses.unreported] == ["q"]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("act", ["stop", "promote"])
 def test_a_planned_change_of_the_owner_loses_nothing(world: ShardedWorld, act: str) -> None:
     """The next owner is quicker at the other nodes than the entries are, and cannot reach the first node."""
@@ -196,6 +197,7 @@ def test_a_manager_that_stops_waits_for_the_majority_in_all_queues(
     assert not is_early(world)
 
 
+@pytest.mark.slow
 def test_a_handoff_that_does_not_happen_slows_the_queue_only_for_a_while(world: ShardedWorld) -> None:
     world.loses = lambda source, target, message: isinstance(message, Handoff)
     manager = world.managers["m1"]

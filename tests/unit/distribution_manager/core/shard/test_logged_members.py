@@ -277,6 +277,7 @@ def test_a_record_formatted_differently_is_accepted() -> None:
     assert world.members == "abcd"
 
 
+@pytest.mark.medium
 def test_one_survivor_corrects_the_set_though_the_last_owner_runs_and_has_let_go() -> None:
     world = World(managers=2, spares="de", heal_after_ms=2_000)
     world.ask(SEND)

@@ -60,6 +60,7 @@ def test_a_full_shard_passes_a_task_on():
     assert world.held() == [0, 1, 10]
 
 
+@pytest.mark.slow
 def test_a_closed_shard_refuses_tasks_and_keeps_delayed_ones():
     world = ShardedWorld()
     world.ask(Submit([task(delay_ms=20_000)]), manager="m3")

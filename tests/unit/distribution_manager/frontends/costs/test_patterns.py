@@ -53,6 +53,7 @@ def patterns_in(file: Path) -> Iterator[tuple[str, int, str]]:
             yield text, compiled.flags, one
 
 
+@pytest.mark.slow
 def test_all_patterns_are_linear() -> None:
     found = [(file, *one) for folder in SERVING for file in ROOT.glob(folder) for one in patterns_in(file)]
     assert {"message_validation.py", "signature_v4.py", "task_options.py", "policy.py"} <= {

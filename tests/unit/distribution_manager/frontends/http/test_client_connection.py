@@ -592,6 +592,7 @@ async def test_the_number_of_connections_is_limited(start: Start) -> None:
     assert (await answer(reader))[0] == 200
 
 
+@pytest.mark.slow
 async def test_the_number_of_waiting_requests_is_limited(start: Start) -> None:
     """The server stops reading from a client that sends too many requests at once. No request is lost.
 
@@ -636,6 +637,7 @@ async def send_all(writer: asyncio.StreamWriter, data: bytes) -> None:
     await writer.drain()
 
 
+@pytest.mark.medium
 @pytest.mark.skipif(not hasattr(socket, "TCP_USER_TIMEOUT"), reason="TCP_USER_TIMEOUT exists only on Linux")
 async def test_a_client_that_reads_no_answers_is_disconnected(start: Start) -> None:
     manager = await start_memory_manager()
@@ -657,6 +659,7 @@ async def test_a_client_that_reads_no_answers_is_disconnected(start: Start) -> N
         connection.close()
 
 
+@pytest.mark.slow
 async def test_a_client_that_reads_answers_too_slowly_is_disconnected(start: Start) -> None:
     """It reads a little now and then, so the kernel's TCP_USER_TIMEOUT never runs out."""
     started = await start(endpoint(), ConnectionBounds(idle_seconds=SHORT_S, unread_seconds=100 * TIMEOUT_S))

@@ -36,6 +36,7 @@ def whole(reader, data):
     return request
 
 
+@pytest.mark.medium
 def test_every_change_of_one_byte() -> None:
     reader, taken = after(USUAL), 0
     for place in range(len(USUAL) + 1):

@@ -396,6 +396,7 @@ def test_any_split_gives_the_same_requests(sent: bytes, data: st.DataObject) -> 
     assert read(*(bytes([byte]) for byte in sent)) == whole
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(st.lists(st.one_of(messages(), st.binary(max_size=30)), min_size=1, max_size=3).map(b"".join), st.data())
 def test_damaged_bytes_end_in_a_problem_or_in_requests(sent: bytes, data: st.DataObject) -> None:

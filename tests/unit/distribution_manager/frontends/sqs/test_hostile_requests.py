@@ -155,12 +155,14 @@ def json_headers(operation: str) -> dict[str, str]:
 operations = st.sampled_from(sorted(OPERATIONS))
 
 
+@pytest.mark.slow
 @given(operations, st.one_of(requests, plausible))
 @FUZZ
 def test_json_of_the_right_names(endpoint: Endpoint, operation: str, request: dict[str, Any]) -> None:
     check_json(endpoint.answer("POST", "/", json_headers(operation), json.dumps(request).encode()))
 
 
+@pytest.mark.slow
 @given(operations, st.one_of(st.binary(max_size=200), trees.map(lambda tree: json.dumps(tree).encode())))
 @FUZZ
 def test_json_of_any_bytes(endpoint: Endpoint, operation: str, body: bytes) -> None:
@@ -185,6 +187,7 @@ def flattened(prefix: str, value: Any) -> Iterator[tuple[str, str]]:
         yield prefix, str(value)
 
 
+@pytest.mark.slow
 @given(operations, st.one_of(requests, plausible), st.sampled_from(["/", "/000000000000/orders"]), st.booleans())
 @FUZZ
 def test_query_of_the_right_names(
@@ -209,6 +212,7 @@ parameter_names = st.lists(
 ).map(".".join)
 
 
+@pytest.mark.slow
 @given(operations, st.lists(st.tuples(parameter_names, words), max_size=8))
 @FUZZ
 def test_query_of_any_names(endpoint: Endpoint, operation: str, pairs: list[tuple[str, str]]) -> None:
@@ -216,6 +220,7 @@ def test_query_of_any_names(endpoint: Endpoint, operation: str, pairs: list[tupl
     check_xml(endpoint.answer("POST", "/", {}, form.encode()))
 
 
+@pytest.mark.medium
 @given(st.binary(max_size=200), st.text(string.printable.replace("\r", "").replace("\n", ""), max_size=40))
 @FUZZ
 def test_anything(endpoint: Endpoint, body: bytes, value: str) -> None:

@@ -77,6 +77,7 @@ def edited(text: bytes, edits: list[Edit]) -> bytes:
     return text
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(st.sampled_from(["Authorization", "X-Amz-Date", "X-Amz-Target", "Host"]), EDITS)
 def test_headers(port: int, name: str, edits: list[Edit]) -> None:
@@ -87,6 +88,7 @@ def test_headers(port: int, name: str, edits: list[Edit]) -> None:
         check(send(port, {**headers, name: changed}))
 
 
+@pytest.mark.medium
 @settings(max_examples=150, deadline=None)
 @given(EDITS, st.booleans())
 def test_queries(port: int, edits: list[Edit], json: bool) -> None:

@@ -402,6 +402,7 @@ def test_the_connection_stays_open_after_bad_requests(server: Any, url: str) -> 
     connection.close()
 
 
+@pytest.mark.slow
 def test_too_large(server: Any) -> None:
     status, _, body = call(server, "SendMessage", b"x" * (8 * MIB + 1))
     assert (status, body["message"]) == (413, f"HTTP content length exceeded {8 * MIB} bytes.")

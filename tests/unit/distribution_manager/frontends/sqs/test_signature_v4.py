@@ -242,6 +242,7 @@ def sign(  # noqa: PLR0917
     return SignedRequest(method, parts.path, parts.query, sent, body)
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(
     st.sampled_from(["GET", "POST"]),
@@ -286,6 +287,7 @@ def test_only_the_request_that_botocore_signed_is_accepted(  # noqa: PLR0917
     refused("SignatureDoesNotMatch", message._replace(headers=altered))
 
 
+@pytest.mark.medium
 @settings(max_examples=100, deadline=None)
 @given(st.lists(SEGMENT, max_size=3), QUERY, st.none() | PRINTABLE, st.integers(1, 604_800), st.data())
 def test_presigned_by_botocore(

@@ -163,6 +163,7 @@ def test_messages_deliveries_ids_and_the_log_are_as_the_prerelease_had_them(tree
         check(store, written)
 
 
+@pytest.mark.slow
 def test_a_crash_at_any_step_of_the_migration_loses_nothing(tree: Path, tmp_path: Path) -> None:
     written = write(tree, tmp_path / "original", 1)
     moments: list[Path] = []

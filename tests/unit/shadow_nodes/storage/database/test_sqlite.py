@@ -27,6 +27,7 @@ def count(store: SqliteStore, table: str) -> int:
     return found
 
 
+@pytest.mark.slow
 def test_reads_and_snapshots_are_right_while_another_thread_writes(tmp_path: Path) -> None:
     """One thread writes everything that can be written.
 
@@ -112,6 +113,7 @@ def test_trimmed_entries_and_dropped_rows_are_erased_in_steps(tmp_path: Path, re
     store.close()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("restart", [False, True])
 def test_space_can_be_reclaimed_without_further_writes(tmp_path: Path, restart: bool) -> None:
     store = SqliteStore(tmp_path)

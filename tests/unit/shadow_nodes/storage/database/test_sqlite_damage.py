@@ -123,6 +123,7 @@ def spread(size: int, count: int, seed: int) -> Iterator[int]:
         yield chance.randrange(part * size // count, (part + 1) * size // count)
 
 
+@pytest.mark.medium
 def test_unchanged_files_are_read_completely(live: Specimen, closed: Specimen) -> None:
     assert live.opened({}) == live.contents
     assert live.opened({}, stale_mark=True) == live.contents
@@ -158,6 +159,7 @@ def test_a_truncated_log_is_refused(live: Specimen) -> None:
     assert live.opened({WAL: None}) == REFUSED
 
 
+@pytest.mark.slow
 def test_an_incomplete_last_transaction_after_a_power_loss_is_dropped(live: Specimen) -> None:
     """It was never acknowledged, so the mark does not have it.
 
@@ -224,6 +226,7 @@ def test_flipped_bits_in_the_database_are_noticed(name: str, request: pytest.Fix
     assert noticed > len(positions) // 8
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", ["live", "closed"])
 def test_a_truncated_database_is_refused(name: str, request: pytest.FixtureRequest) -> None:
     """It may be an incomplete copy."""

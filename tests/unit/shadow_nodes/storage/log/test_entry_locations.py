@@ -17,6 +17,7 @@ def entry(seq, segment, epoch=1):
     return Position(epoch, seq, 0), place_at(segment, seq), seq % 7
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("has_disk", [True, False])
 @pytest.mark.parametrize("seed", range(10))
 def test_random_changes(tmp_path, monkeypatch, seed, has_disk):
@@ -59,6 +60,7 @@ def test_random_changes(tmp_path, monkeypatch, seed, has_disk):
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.slow
 def test_a_slow_shards_long_log_takes_under_a_byte_of_memory_per_entry(tmp_path, monkeypatch):
     """Each segment gets a few of its entries, and is emptied later."""
     monkeypatch.setattr(entry_locations, "RUN_ENTRIES_MAX", 1_024)

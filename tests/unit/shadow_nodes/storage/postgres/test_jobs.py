@@ -17,6 +17,7 @@ from tests.unit.shadow_nodes.core.machine.machine_driver import Shard, bodies
 from tests.unit.shadow_nodes.storage.postgres.site import DATABASE, Site
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_housekeeping")
 @pytest.mark.parametrize("version", [2, 3])
 def test_the_view_has_each_message_of_a_deep_queue_once(site, monkeypatch, version) -> None:

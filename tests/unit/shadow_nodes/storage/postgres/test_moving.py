@@ -58,6 +58,7 @@ class Node:
         return found
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("upgraded", "kind"), [(False, "SqliteStore"), (True, "LogStore")])
 def test_there_and_back(site: Site, upgraded: bool, kind: str) -> None:
     node = Node(site, upgraded=upgraded)
@@ -104,6 +105,7 @@ def test_half_a_copy_is_never_used(site: Site, monkeypatch: pytest.MonkeyPatch) 
     assert node.stores() == {}
 
 
+@pytest.mark.medium
 def test_a_backup_from_an_earlier_stay_in_postgresql_has_no_vote(site: Site) -> None:
     node = Node(site, upgraded=False)
     node.move("to-postgresql")

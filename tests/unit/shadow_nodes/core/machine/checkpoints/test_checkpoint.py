@@ -177,6 +177,7 @@ print(shard.machine.digest())
 """
 
 
+@pytest.mark.slow
 def test_the_digest_does_not_depend_on_the_order_of_hashes() -> None:
     root = Path(__file__).parents[6]
     outputs = {

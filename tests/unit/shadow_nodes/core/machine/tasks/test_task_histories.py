@@ -25,6 +25,7 @@ SEEDS = [range(40), pytest.param(range(40, 1_000), marks=pytest.mark.long)]
 both_kinds = pytest.mark.parametrize("fifo", [False, True], ids=["standard", "fifo"])
 
 
+@pytest.mark.slow
 @both_kinds
 @pytest.mark.parametrize("seeds", SEEDS, ids=str)
 def test_task_mode_changes_no_answer_if_nothing_is_asked_for(fifo: bool, seeds: range) -> None:
