@@ -13,7 +13,7 @@ from tests.simulation.world import World
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 7))])
+@pytest.mark.parametrize("seed", range(1, 7))
 def test_overtaking_breaks_no_promise(monkeypatch, seed):
     random, remove, overtook = Random(seed), interleaving.Interleaver._remove, []
 
@@ -29,6 +29,8 @@ def test_overtaking_breaks_no_promise(monkeypatch, seed):
     monkeypatch.setattr(ManagerCore, "pacing", lambda *_: LinkEstimate(40) if random.random() < 0.9 else None)
     plan = make_plan(seed)
     plan.codec = True
+    if len(plan.queues) == 1:  # The messages of one shard never overtake each other.
+        plan.queues.append({"name": "other", "factor": 2, "attributes": {}})
     report = World(plan).run()
     assert (report.verdict, report.violations) == ("valid", [])
     assert any(overtook)

@@ -262,7 +262,7 @@ def test_consumers_of_huge_messages_keep_up_in_a_region_that_floods_the_owner():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("regions", "size"), [("b", 250_000), pytest.param("bc", 1_000_000, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(("regions", "size"), [("b", 250_000), ("bc", 1_000_000)])
 def test_a_shadow_keeps_up_although_its_acknowledgements_share_a_link_with_a_flood(regions, size):
     world = LoadedWorld(Capacities(link=12e6))
     world.run_until(10)

@@ -22,7 +22,7 @@ def flood(world, size, until_s, rate=2 * RATE):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("size", [pytest.param(10_000, marks=pytest.mark.slow), 50_000, 250_000, 1_000_000])
+@pytest.mark.parametrize("size", [10_000, 50_000, 250_000, 1_000_000])
 def test_a_quiet_queue_does_not_wait_for_a_quota_that_a_flood_would_use_up(size):
     world = LoadedWorld(Capacities(disk_quota=RATE))
     quiet, sends = flood(world, size, 16)

@@ -1,5 +1,6 @@
 """The index of the log, against a dictionary."""
 
+import gc
 import os
 import random
 import tracemalloc
@@ -72,6 +73,7 @@ def test_a_slow_shards_long_log_takes_under_a_byte_of_memory_per_entry(tmp_path,
             for seq in range(first, first + 32):
                 places.add(*entry(seq, 1_000 + first))
             places.put(entry(seq, 1 + first // 500) for seq in range(first, first + 32))
+        gc.collect()  # Python keeps freed objects in free lists, which count unless earlier tests have filled them.
         held_bytes, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
