@@ -131,8 +131,12 @@ test-resends: $(READY) ## Go, Ruby, PHP and C++ clients that lose answers; needs
 	$(BIN)/pytest -rs tests/conformance/clients/test_resends.py $(ARGS)
 
 # One worker runs the drills, one at a time, while the other runs the rest: see tests/conftest.py.
-test-slow: $(READY) postgresql brokers ## the tests marked "slow"
-	$(BIN)/pytest -n 2 --dist loadgroup -m "slow and not long" -rsfE --durations=12 $(ARGS)
+test-slow: $(READY) postgresql brokers ## the tests marked "slow", apart from the simulation's
+	$(BIN)/pytest -n 2 --dist loadgroup -m "slow and not long" --ignore tests/simulation -rsfE --durations=12 $(ARGS)
+
+# In CI these get only the CPU time that the other targets leave, so a test may wait for many minutes.
+test-simulation: $(READY) ## the simulation's tests marked "slow"
+	$(BIN)/pytest -n 2 --dist worksteal -m "slow and not long" --timeout 1800 tests/simulation $(ARGS)
 
 test-console: $(READY) ## the console in headless Chromium (ARGS=--screenshots=DIR saves every page)
 	@$(INSTALL) chromium npm

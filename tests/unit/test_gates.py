@@ -33,7 +33,7 @@ def selections_of_ci() -> Iterator[tuple[tuple[str, ...], tuple[str, ...], list[
     parser = argparse.ArgumentParser()
     parser.add_argument("paths", nargs="*", default=["tests"])
     parser.add_argument("--ignore", action="append", default=[])
-    for option in ("-m", "-k", "-n", "-r", "--dist", "--durations"):
+    for option in ("-m", "-k", "-n", "-r", "--dist", "--durations", "--timeout"):
         parser.add_argument(option, default="")
     (targets,) = re.findall(r"for target in (.+); do", (ROOT / ".ci/run").read_text())
     for line in re.findall(r"bin/pytest (.+)", run("make", "--dry-run", *targets.split(), "COVERAGE=").stdout):
