@@ -29,8 +29,8 @@ def test_overtaking_breaks_no_promise(monkeypatch, seed):
     monkeypatch.setattr(ManagerCore, "pacing", lambda *_: LinkEstimate(40) if random.random() < 0.9 else None)
     plan = make_plan(seed)
     plan.codec = True
-    if len(plan.queues) == 1:  # The messages of one shard never overtake each other.
-        plan.queues.append({"name": "other", "factor": 2, "attributes": {}})
+    plan.queues.append({"name": "other", "factor": 2, "attributes": {}})
+    plan.clients, plan.think_us = 16, 50_000  # Frames must meet on a link, or none can overtake.
     report = World(plan).run()
     assert (report.verdict, report.violations) == ("valid", [])
     assert any(overtook)
