@@ -413,7 +413,8 @@ class ManagerCore:
                     link.round_trip.add(env.now.monotonic_ms - message.sent_at)
                     env.hear_clock(node, message.clock_ms, message.sent_at)
                 env.links.hear_load(node, message.load)
-                self._managers_in_question.update(link.confirm_closures(message.sent_at))
+                link.confirmed_ms = message.sent_at
+                self._managers_in_question |= link.absent_since_ms.keys() & env.links.managers.keys()
                 link.faults, link.etcd_reports = message.faults, message.etcd_reports
                 if not self.rollback_detector.hear(node, link.welcome.incarnation, message):
                     self.node_down(node)

@@ -201,8 +201,8 @@ class Ownership:
         known, (epoch, holder) = env.directory.shards.get(shard), env.directory.epoch_and_owner(shard)
         if known is None or holder is None or holder.manager == env.me.manager or env.links.reachable(holder):
             return
-        is_relayed = may_lose_sends(env, shard) and env.version >= versions.PROBES
-        if is_relayed or not env.links.hears_quorum(known[0], env.me, env.now.monotonic_ms):
+        must_stay = may_lose_sends(env, shard) and env.version >= versions.PROBES
+        if must_stay or not env.links.hears_quorum(known[0], env.me, env.now.monotonic_ms):
             return
         is_unconfirmed = epoch > known[0].epoch and not has_detour(env, holder)
         if is_unconfirmed and env.registered and may_be_taken_in_doubt(env, shard, known[0]):

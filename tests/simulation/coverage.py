@@ -8,9 +8,12 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING
 
+from tests.simulation.swarm import OPERATOR_KINDS
+
 if TYPE_CHECKING:
     from tests.simulation.world import World
 
+ACTS = OPERATOR_KINDS | {"evacuation", "finish_upgrade", "etcd_restore", "disk_set_back"}
 COMMON, RARE = 250, 1_000
 """So many seeds miss a path by chance about once in 20,000 campaigns, if 4 % or 1 % of all seeds reach it."""
 PATHS = {
@@ -85,6 +88,7 @@ class Coverage:
             "P7: the loss of etcd fails no call": "etcd_down" in calm_kinds,
             "P8: no wrong empty receive": not history.may_fall_short,
             "P8: one owner in each epoch": not world.cluster.generation,
+            "P9: an operator's acts lose nothing": history.drained and any(one.kind in ACTS for one in plan.faults),
             "P10: calls succeed while gray failures last": hasattr(world, "matrix"),
         }
 

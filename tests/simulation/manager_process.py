@@ -103,6 +103,11 @@ class ManagerProcess(Manager):
 
         super().submit(shard, command, wait_ms, seen, *more, **named)
 
+    def received(self, link: Connection, messages: list[Any]) -> None:
+        if self.world.patience and link.listener.name in self.world.nodes:
+            self.world.patience.heard(self, link.listener.name, messages)
+        super().received(link, messages)
+
     def _gather(self, link: Connection | None, messages: list[Any]) -> None:
         for message in messages:
             if type(message) is Forward and message.session != self.core.env.me.process_id:

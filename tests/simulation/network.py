@@ -175,8 +175,6 @@ class TcpConnection(Connection):
             super().accept(first)
 
     def hand_over(self, target: Process, payload: Any) -> None:
-        if self.network.at_arrival and self.end(target).open:
-            self.network.at_arrival(self, target)
         if payload[: len(ACK)] == ACK:
             self._interleaver.window.acknowledged(arrival_s(payload), self.network.world.loop.now_us / SECOND)
             self._advance()
@@ -228,7 +226,6 @@ class Network:
         self.hold_ups: list[tuple[int, int]] = []
         """From when to when messages for a node have waited in a connection, or in the node: see late_appends.py."""
         self.lapses: list[Lapse] = []
-        self.at_arrival: Callable[[Connection, Process], None] | None = None
         self._cuts: dict[tuple[str, str], int] = {}
         self._number = 0
         world.loop.later(SWEEP_US, self._sweep)

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+from math import inf
+
 import pytest
 
+from distribution_manager.core.cluster.failure_detector import NodeLink
 from distribution_manager.core.failover import evidence
-from tests.cluster.loop import MS
-from tests.simulation.gray.matrix import Gray
+from tests.cluster.loop import MS, SECOND
+from tests.simulation.gray.matrix import Gray, between
 from tests.simulation.gray.world import ASYNCHRONOUS, GrayWorld
-from tests.simulation.outages.script import Script, fault
+from tests.simulation.outages.script import BEGIN_US, Script, fault
 
 
 def moves_ms(kind, lasts_s, **plan):
@@ -45,3 +49,31 @@ def test_an_owner_that_reaches_only_the_nodes_stays():
     world = GrayWorld(Gray("cut", ways=ways), held_s=10, **ASYNCHRONOUS)
     assert world.run().violations == []
     assert [one for one in world.history.takeovers if not one.offered] == []
+
+
+class BrokenLinks(Script):
+    """Each cut has a manager, a node, its beginning and end in milliseconds, and whether it resets the connection."""
+
+    def __init__(self, *cuts):
+        self._cuts = cuts
+        load_us = BEGIN_US + max(cut[3] for cut in cuts) * MS + SECOND
+        super().__init__(load_us=load_us, think_us=400 * MS, **ASYNCHRONOUS)
+
+    def _start_clients(self, kind):
+        super()._start_clients(kind)
+        for manager, node, from_ms, to_ms, resets in self._cuts:
+            self.loop.later(BEGIN_US + from_ms * MS, self._break, between([manager], [node]), to_ms - from_ms, resets)
+
+    def _break(self, ways, lasts_ms, resets):
+        self.faults._lasting(lasts_ms * MS, (self.faults._reset_and_cut if resets else self.faults._cut)(list(ways)))
+        self.faults._note(self.managers, set(self.faults._undo_by_number))
+
+
+@pytest.mark.parametrize("is_planted", [False, True])
+def test_losses_of_nodes_count_only_while_they_overlap(is_planted, monkeypatch):
+    """The owner is soon back at nc, but mb does not hear of that."""
+    cuts = ("ma", "nc", 0, 3_000, True), ("ma", "nb", 2_800, 6_800, True), ("mb", "nc", 3_050, 7_000, False)
+    if is_planted:
+        monkeypatch.setattr(NodeLink, "absence_ms", lambda link, _: (link.absent_since_ms["ma"], inf))
+    with pytest.raises(AssertionError, match="P10") if is_planted else nullcontext():
+        assert BrokenLinks(*cuts).history.takeovers == []

@@ -14,7 +14,7 @@ from tests.simulation.plan import AIMED_KINDS, ASYNC_PROFILES, BALANCE_PROFILES,
 
 KINDS = ("none", "quiet", "nodes", "managers", "network", "etcd", "clocks", "disks", "damage", "planned", "healing")
 SEEDS = {
-    "swarm": (27, 200),
+    "swarm": (29, 200),
     "all": (10, 100),
     "tasks": (4, 30),
     "outages": (5, 100),
@@ -40,7 +40,7 @@ QUICK_SEEDS = {
     **dict.fromkeys(("tasks", "outages", "shards", "async", "repairs", "files"), 1),
 }
 """How many of them ``make test`` runs."""
-QUICK_REGRESSIONS, SHORT_REGRESSIONS = 3, 16
+QUICK_REGRESSIONS, SHORT_REGRESSIONS = 3, 17
 """``make test`` and CI run the newest seeds of seeds.txt. Changes of the plan make other runs of older ones."""
 ROOT = Path(__file__).parents[2]
 

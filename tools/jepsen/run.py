@@ -102,6 +102,7 @@ class Client:
             answer = getattr(self.sqs, f"{f}_message")(QueueUrl=self.url, **request)
         except (BotoCoreError, ClientError) as error:
             refused = isinstance(error, ClientError) and error.response["ResponseMetadata"]["HTTPStatusCode"] < 500
+            refused |= "(RequestThrottled)" in str(error)
             self.history.write(type="fail" if refused else "info", **names, error=str(error))
             return None
         self.history.write(type="ok", **names, value=result(answer))

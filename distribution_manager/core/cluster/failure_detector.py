@@ -3,8 +3,8 @@
 Model: nodes report a Sighting of each manager: whether its link to the node is up, suspect, silent or closed. A
 shard's owner is gone when a quorum of the shard's nodes see its link silent (for SILENCE_BOUND_MS) or closed. It is
 suspected when they have missed its pulses (heartbeats.py), or did a moment ago while one still does.
-A link closes when its process dies, but also when a gateway restarts. So where a needless takeover could lose sends, a
-closed link counts only once it has stayed closed for SILENCE_BOUND_MS, or the manager has a new process.
+A link closes when its process dies, but also when a gateway restarts. So where a needless takeover could lose sends,
+the owner must have *stayed* gone.
 This is evidence: failover/decision.py draws the conclusions.
 Invariant: our own link to the owner has no vote. If it breaks, other managers and nodes may still reach the owner.
 """
@@ -108,31 +108,29 @@ class NodeLink:
         """What the node reports of each manager."""
         self.lapses_ended_ms: dict[str, int] = {}
         """When it last ceased to suspect each manager's present process."""
-        self.just_closed_ms: dict[str, int] = {}
-        """When it reported each manager's link as closed, until that is known to have lasted for SILENCE_BOUND_MS."""
+        self.absent_since_ms: dict[str, int] = {}
+        """For each manager whose link it sees closed or silent: since when, at the latest."""
+        self.confirmed_ms = now_ms
+        """When we sent the last ping that it has answered. All sightings from before then have arrived."""
 
     @property
     def short_of(self) -> str:
         """What the node has nearly none of: "disk", "memory", "disk and memory", or "". Release 0.1 names none."""
         return self.load.short_of or ("" if self.load.has_room else "disk")
 
-    def sees_gone(self, owner: ManagerProcess, now_ms: int, *, is_patient: bool = False) -> bool:
-        """Whether the process has no working link to this node. ``is_patient``: and has not lost it just now."""
+    def sees_gone(self, owner: ManagerProcess, now_ms: int) -> bool:
+        """Whether the process has no working link to this node."""
         sighting = self.sightings.get(owner.manager)
         if sighting is None:
             return now_ms - self.up_since_ms >= UNSEEN_GRACE_MS
-        may_return = is_patient and owner.manager in self.just_closed_ms
-        return sighting.process_id != owner.process_id or not (sighting.state in _RUNNING or may_return)
+        return sighting.process_id != owner.process_id or sighting.state not in _RUNNING
 
-    def confirm_closures(self, pinged_ms: int) -> list[str]:
-        """The node has answered the ping of that time. Returns the managers whose links have stayed closed too long.
-
-        Our own clock would not do: the news that a manager is back may be delayed, but it comes before this answer.
-        """
-        lasting = [name for name, at_ms in self.just_closed_ms.items() if pinged_ms - at_ms >= SILENCE_BOUND_MS]
-        for manager in lasting:
-            del self.just_closed_ms[manager]
-        return lasting
+    def absence_ms(self, owner: ManagerProcess) -> tuple[float, int]:
+        """From when to when a process that it sees gone has certainly been so. A restarted one never returns."""
+        sighting = self.sightings.get(owner.manager)
+        if sighting is not None and sighting.process_id != owner.process_id:
+            return -inf, self.confirmed_ms
+        return self.absent_since_ms.get(owner.manager, self.up_since_ms), self.confirmed_ms
 
     def misses(self, process: ManagerProcess, now_ms: int) -> bool:
         """Whether the node suspects the process, or sees it gone."""
@@ -314,14 +312,21 @@ class FailureDetector:
         sightings = filter(None, (link.sightings.get(process.manager) for link in self.nodes.values()))
         return any(one.process_id == process.process_id and one.state in _RUNNING for one in sightings)
 
-    def owner_gone(self, record: ShardRecord, owner: ManagerProcess, now_ms: int, *, is_patient: bool = False) -> bool:
+    def owner_gone(self, record: ShardRecord, owner: ManagerProcess, now_ms: int) -> bool:
         """Whether a quorum of the shard's nodes have no working link with its owner."""
         votes = 0
         for replica in record.replicas:
             link = self.nodes.get(replica.node)
-            if link is not None and link.sees_gone(owner, now_ms, is_patient=is_patient):
+            if link is not None and link.sees_gone(owner, now_ms):
                 votes += 1
         return votes >= quorum(len(record.replicas))
+
+    def has_stayed_gone(self, record: ShardRecord, owner: ManagerProcess, now_ms: int) -> bool:
+        """Whether a quorum of the shard's nodes have been without its owner for the same SILENCE_BOUND_MS."""
+        links = filter(None, map(self.nodes.get, record.nodes))
+        absences = [link.absence_ms(owner) for link in links if link.sees_gone(owner, now_ms)]
+        votes = (sum(since <= start <= until - SILENCE_BOUND_MS for since, until in absences) for start, _ in absences)
+        return max(votes, default=0) >= quorum(len(record.replicas))
 
     def sighted(self, link: NodeLink, sighting: Sighting, now_ms: int) -> None:
         manager, before = sighting.manager, link.sightings.get(sighting.manager)
@@ -330,10 +335,10 @@ class FailureDetector:
         elif before.state in {LinkState.SUSPECT, LinkState.SILENT} and sighting.state is LinkState.UP:
             self._judge(before, now_ms)
             link.lapses_ended_ms[manager] = now_ms
-        if sighting.state is not LinkState.CLOSED:
-            link.just_closed_ms.pop(manager, None)
-        elif before is None or before.state in _RUNNING:
-            link.just_closed_ms[manager] = now_ms
+        if sighting.state in _RUNNING:
+            link.absent_since_ms.pop(manager, None)
+        else:
+            link.absent_since_ms.setdefault(manager, now_ms - SILENCE_BOUND_MS * (sighting.state is LinkState.SILENT))
         link.sightings[manager] = sighting
         if sighting.report is not None and sighting.state in _RUNNING:
             self.hear_report(ManagerProcess(manager=manager, process_id=sighting.process_id), sighting.report, now_ms)

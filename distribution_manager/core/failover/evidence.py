@@ -26,8 +26,9 @@ def may_lose_sends(env: Environment, shard: ShardKey) -> bool:
 def health_of(env: Environment, shard: ShardKey, record: ShardRecord, process: ManagerProcess) -> Health:
     links, now_ms = env.links, env.now.monotonic_ms
     suspected = links.suspected(record, process, now_ms)
-    may_be_gone = suspected and process != env.me
-    gone = may_be_gone and links.owner_gone(record, process, now_ms, is_patient=may_lose_sends(env, shard))
+    gone = suspected and process != env.me and links.owner_gone(record, process, now_ms)
+    if gone and may_lose_sends(env, shard):
+        gone = links.has_stayed_gone(record, process, now_ms)
     if env.version < versions.PROBES:
         return Health(0, suspected, gone)
     impaired = links.report_of(process).impaired

@@ -29,8 +29,8 @@ ASYNC_MUTATIONS = (
     _fault(
         "a reset connection counts at once",
         f"{MANAGER}/failover/evidence.py",
-        "is_patient=may_lose_sends(env, shard)",
-        "is_patient=False",
+        "if gone and may_lose_sends(env, shard):",
+        "if False:",
         "swarm",
     ),
     _fault("a cut is not counted", f"{NODE}/replica.py", "queue, cut,", "queue, cut[1:],"),
