@@ -84,8 +84,8 @@ class OpenServices:
         self._calls[method] += 1
         try:
             await method(context)
-        except TimeoutError:
-            _fail(context, grpc.StatusCode.UNAVAILABLE, "The request did not end in time.")
+        except TimeoutError:  # Clients take UNAVAILABLE for a load balancer without managers.
+            _fail(context, grpc.StatusCode.RESOURCE_EXHAUSTED, "The request did not end in time.")
         except DecodeError:
             _fail(
                 context,
