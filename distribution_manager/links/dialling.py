@@ -16,6 +16,7 @@ from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
 from http import HTTPStatus
+from itertools import chain, islice
 from typing import Generic, TypeVar
 
 import aiohttp
@@ -28,6 +29,8 @@ from distribution_manager.links.settings import (
     BACKOFF_MAX_S,
     DIAL_TIMEOUT_S,
     PING_AFTER_S,
+    QUICK_REDIALS,
+    REDIAL_BACKOFF,
     STABLE_AFTER_S,
     LinkSettings,
 )
@@ -211,7 +214,7 @@ class Dialler(Generic[Out, In, Own, Welcome]):
             except Exception:
                 log.exception("link to %s failed with an unexpected error; connecting again", peer)
             if lasted > STABLE_AFTER_S:
-                backoff = pauses(BACKOFF)
+                backoff = chain(islice(pauses(REDIAL_BACKOFF), QUICK_REDIALS), pauses(BACKOFF))
             await asyncio.sleep(next(backoff))
 
     async def _serve(

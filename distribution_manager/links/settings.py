@@ -14,6 +14,8 @@ DIAL_TIMEOUT_S = 3.0
 """For one address, from the first packet to the peer's greeting: several round trips across an ocean."""
 BACKOFF_MAX_S = 0.5
 BACKOFF = Backoff(0.02, BACKOFF_MAX_S)
+REDIAL_BACKOFF, QUICK_REDIALS = Backoff(0.02, 0.1), 16
+"""After a stable link has ended. An owner that is not back within SILENCE_BOUND_MS loses its asynchronous queues."""
 STABLE_AFTER_S = 1.0
 """After a link has lasted this long, the next backoff starts at its minimum again."""
 PING_AFTER_S = 3.0

@@ -31,6 +31,12 @@ def test_a_long_outage_moves_the_queue_after_the_promised_time(kind):
     assert 1_500 <= moves_ms(kind, 3, **ASYNCHRONOUS)[0] < 2_200
 
 
+def test_a_distant_owner_stays_although_its_new_links_are_not_proven_in_time():
+    """It commits again, while its own report calls the links down for two more round trips."""
+    far = {one: {other: 100 if one == other else 75 * MS for other in "abc"} for one in "abc"}
+    assert moves_ms("region_reset", 0.3, latency_us=far, **ASYNCHRONOUS) == []
+
+
 def test_a_synchronous_queue_does_not_wait():
     assert moves_ms("region_reset", 0.5)[0] < 300
 

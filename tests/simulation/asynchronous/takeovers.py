@@ -1,8 +1,8 @@
 """P10: nobody takes an asynchronous queue from a serving owner that has not been without a quorum for 1.5 s.
 
 Model: a node is *lost* to a manager from the last probe that it has answered until its next answer arrives, while a
-write hangs, and if it cannot vote. A new connection counts from its proof on (link_probe.py). The losses that leave an
-owner without a quorum must overlap for the whole time.
+write hangs, and if it cannot vote. A connection that is on trial does not count (link_trials.py).
+The losses that leave an owner without a quorum must overlap for the whole time.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class PatientTakeovers:
     def __init__(self, world: World) -> None:
         self._world = world
         self._answered_us: dict[tuple[str, str], float] = defaultdict(float)
-        """By manager and node: when the last answered probe was sent."""
+        """By manager and node: when the node last answered a probe, at the earliest."""
         self._losses: dict[tuple[str, str], list[tuple[float, int]]] = defaultdict(list)
         """By manager and node: from when to when. Short ones are left out."""
         self._hasty: dict[tuple[str, str], tuple[str, str]] = {}
@@ -39,14 +39,14 @@ class PatientTakeovers:
 
     def heard(self, manager: Manager, node: str, messages: list[object]) -> None:
         key, now_us = (manager.name, node), self._world.loop.now_us
-        probe = manager.core.env.links.node_probes.get(node)
-        for one in messages if probe is None or probe.is_proven else ():
+        there_us = self._world.plan.latency_us[manager.region][self._world.nodes[node].region]
+        for one in messages if manager.core.env.linked(node) else ():
             if isinstance(one, Pong | Echo) and one.sent_at is not None:
-                sent_us = now_us - (manager.now().monotonic_ms - one.sent_at) * MS
-                since_us = min(self._answered_us[key], sent_us - getattr(one, "write_ms", 0) * MS)
+                answered_us = now_us - (manager.now().monotonic_ms - one.sent_at) * MS + there_us
+                since_us = min(self._answered_us[key], answered_us - getattr(one, "write_ms", 0) * MS)
                 if now_us - since_us >= PROMISED_US:
                     self._losses[key].append((since_us, now_us))
-                self._answered_us[key] = sent_us
+                self._answered_us[key] = answered_us
 
     def _recent_losses(self, shard: str, manager: str, replica: ReplicaId) -> list[tuple[float, int]]:
         node, now_us = self._world.nodes[replica.node], self._world.loop.now_us
