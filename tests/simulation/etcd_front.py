@@ -39,6 +39,14 @@ class EtcdFront(EtcdClient):
 
     # --- requests and answers --------------------------------------------------------------------------------------
 
+    def transact(self, transaction: Transaction, done: Answer) -> None:
+        def answer(outcome: Outcome | None) -> None:
+            if outcome is None:
+                self.world.owners.outcome_unknown(transaction)
+            done(outcome)
+
+        super().transact(transaction, answer)
+
     def request(self, transaction: Transaction, execute: Callable[[], None], answer: Answer) -> None:
         lease, generation = self.lease, self.cluster.generation
         leased = any(isinstance(change, Put) and change.leased for change in transaction.changes)

@@ -95,6 +95,8 @@ class Takeover(msgspec.Struct, frozen=True):
     """A node whose clock is far behind has refused the former owner's time."""
     skips: bool = False
     """The former owner has appended nothing, and the new lock skips epochs: see Takeover._skips_epochs in the core."""
+    retries: bool = False
+    """The former owner has appended nothing, and etcd has not answered its lock: see Takeover._read_again."""
 
 
 class Disturbance(msgspec.Struct):

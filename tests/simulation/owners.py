@@ -13,6 +13,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, NamedTuple
 
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord, decode_record
+from distribution_manager.core.cluster.transactions import Put, Transaction
 from distribution_manager.core.shard.takeover import EPOCHS_SKIPPED
 from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS
 from shadowq.protocol.node_messages import Token
@@ -47,6 +48,8 @@ class Owners:
         """(shard, attempt) of each owner that has asked to be replaced."""
         self._doubted: set[tuple[str, Token]] = set()
         """Each owner whose time a node with a wrong clock has refused."""
+        self._unanswered: set[Token] = set()
+        """Of each record whose writer has got no answer from etcd."""
         world.cluster.listeners.append(self._look)
 
     def newest(self) -> list[str]:
@@ -63,6 +66,11 @@ class Owners:
     def time_refused(self, shard: str, token: Token, node: str) -> None:
         if self._world.nodes[node].clock.offset_ms < -CLOCK_SKEW_MAX_MS:
             self._doubted.add((shard, token))
+
+    def outcome_unknown(self, transaction: Transaction) -> None:
+        for change in transaction.changes:
+            if isinstance(change, Put) and change.key.startswith("shards/"):
+                self._unanswered.add(decode_record(ShardRecord, change.key, change.value).token)
 
     def is_ahead(self, token: Token, record: ShardRecord) -> bool:
         """Whether the token is that of a claim which etcd has yet to hear of."""
@@ -137,8 +145,9 @@ class Owners:
         doubted = (shard, before.token) in self._doubted
         unused = (shard, before.token.epoch) not in self._appending
         skips = unused and holder.token.epoch > before.token.epoch + EPOCHS_SKIPPED
+        retries = unused and before.token in self._unanswered
         takeover = Takeover(
-            world.loop.now_us, shard, holder.process.manager, former.name, runs, offered, doubted, skips
+            world.loop.now_us, shard, holder.process.manager, former.name, runs, offered, doubted, skips, retries
         )
         world.history.takeovers.append(takeover)
         if world.patience and not offered:

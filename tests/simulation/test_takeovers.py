@@ -69,6 +69,11 @@ def test_one_late_node_is_a_reason_only_for_the_owner_to_skip_epochs() -> None:
         assert "without a reason" in found([other], lapses=lapses)
 
 
+def test_an_unanswered_lock_is_a_reason_only_for_its_holder_to_lock_again() -> None:
+    assert not found([Takeover(SECOND, "q/0", "a", "a", retries=True)])
+    assert "without a reason" in found([taken(1_000, retries=True)])
+
+
 def test_no_fault_excuses_a_storm() -> None:
     assert "takeovers within" in found([taken(12_000 + 50 * turn, "ab"[turn % 2]) for turn in range(33)], CUT)
     assert not found([taken(12_000 + 50 * turn, shard=f"q/{turn}") for turn in range(33)], CUT)

@@ -53,7 +53,7 @@ def _without_reason(history: History, takeovers: list[Takeover]) -> str:
         planned = one.offered and (history.moves_unasked or any(_is_recent(cause, one) for cause in history.faults))
         hidden = any(_hides(cause, one) for cause in history.faults) or _was_late(history, one)
         missed_node = any(lapse.manager == one.former and _is_recent(lapse, one) for lapse in history.lapses)
-        begins_again = one.manager == one.former and (one.doubted or (one.skips and missed_node))
+        begins_again = one.manager == one.former and (one.doubted or one.retries or (one.skips and missed_node))
         if one.former_runs and not (planned or hidden or begins_again):
             return f"{one.manager} took it from {one.former} at {one.at_us / SECOND} s without a reason"
     return ""
