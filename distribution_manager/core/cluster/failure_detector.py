@@ -281,9 +281,14 @@ class FailureDetector:
         """The nodes whose links its reports have called down for less than SILENCE_BOUND_MS.
 
         Such a link may carry commits already: a new connection counts as down until it has passed its proof.
+        Nodes that have missed the manager for that long themselves are left out, as are those that we cannot reach.
         """
-        since_ms = self._down_since_ms.get(manager, {})
-        return {node for node, at_ms in since_ms.items() if now_ms - at_ms < SILENCE_BOUND_MS}
+        return {
+            node
+            for node, at_ms in self._down_since_ms.get(manager, {}).items()
+            if node in self.nodes
+            and now_ms - min(at_ms, self.nodes[node].absent_since_ms.get(manager, at_ms)) < SILENCE_BOUND_MS
+        }
 
     def _worse_links(self, report: LinkReport) -> int:
         """How many nodes are impaired for the report's manager, but not for this one."""
