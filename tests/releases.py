@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import datetime
 import io
+import re
 import shutil
 import subprocess
 import sys
@@ -18,6 +19,8 @@ from pathlib import Path
 from typing import Annotated
 
 import msgspec
+
+from shadowq_tools.local_cluster import ports
 
 REPOSITORY = Path(__file__).parent.parent
 COMPILED = REPOSITORY / ".pytest_cache" / "releases"
@@ -72,8 +75,19 @@ def unpack(commit: str, tree: Path, repository: Path = REPOSITORY) -> None:
     """Writes the files of a commit into the directory ``tree``. Raises HistoryError."""
     if repository == REPOSITORY and commit in {release.commit for release in with_commits()}:
         shutil.copytree(_compiled(commit), tree, dirs_exist_ok=True)
+        _share_port_reservations(tree)
     else:
         _extract(commit, tree, repository)
+
+
+def _share_port_reservations(tree: Path) -> None:
+    """Makes a release's local clusters choose their ports with today's functions.
+
+    Its own would take a port that a parallel test has reserved, while that test's process is starting.
+    """
+    (chooser,) = tree.glob("*/*/ports.py")
+    today = re.sub(r"(?m)^from (__future__|shadowq)\b.*", "", Path(ports.__file__).read_text())
+    chooser.write_text(f"{chooser.read_text()}\nPORT_MAX = {ports.PORT_MAX}\n{today}")
 
 
 def _compiled(commit: str) -> Path:

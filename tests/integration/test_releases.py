@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from shadowq.protocol.versions import NEWEST
-from tests.releases import REPOSITORY, HistoryError, Release, load_releases, python_of, unpack
+from shadowq_tools.local_cluster.ports import free_ports
+from tests.releases import REPOSITORY, HistoryError, Release, load_releases, python_of, unpack, with_commits
 
 needs_history = pytest.mark.skipif(
     shutil.which("git") is None or not (REPOSITORY / ".git").exists(), reason="without git, or not in a clone"
@@ -49,6 +50,17 @@ def test_a_release_prints_its_version(release: Release, tmp_path: Path) -> None:
         pytest.skip(f"{release.version} has no commit yet: write its hash into tests/releases.toml")
     unpack(release.commit, tmp_path)
     assert shadowq(tmp_path, "--version") == f"shadowq {release.reported}\n"
+
+
+@pytest.mark.slow
+@needs_history
+@pytest.mark.parametrize("release", with_commits(), ids=lambda release: release.version)
+def test_a_release_takes_no_port_that_another_test_has_reserved(release, tmp_path):
+    unpack(release.commit, tmp_path)
+    (chooser,) = tmp_path.glob("*/*/ports.py")
+    choose = f"{chooser.read_text()}\nPORT_RANGE = CHOSEN_FROM = {free_ports(1)}\nfree_ports(1)"
+    done = subprocess.run([*python_of(tmp_path), "-c", choose], capture_output=True, text=True, check=False)
+    assert "OSError: no 1 free ports" in done.stderr
 
 
 @pytest.mark.slow
