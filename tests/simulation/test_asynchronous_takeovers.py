@@ -14,6 +14,8 @@ from tests.simulation.gray.matrix import Gray, between
 from tests.simulation.gray.world import ASYNCHRONOUS, GrayWorld
 from tests.simulation.outages.script import BEGIN_US, Script, fault
 
+FAR = {one: {other: 100 if one == other else 75 * MS for other in "abc"} for one in "abc"}
+
 
 def moves_ms(kind, lasts_s, **plan):
     """How long after the fault's beginning each takeover came."""
@@ -32,9 +34,8 @@ def test_a_long_outage_moves_the_queue_after_the_promised_time(kind):
 
 
 def test_a_distant_owner_stays_although_its_new_links_are_not_proven_in_time():
-    """It commits again, while its own report calls the links down for two more round trips."""
-    far = {one: {other: 100 if one == other else 75 * MS for other in "abc"} for one in "abc"}
-    assert moves_ms("region_reset", 0.3, latency_us=far, **ASYNCHRONOUS) == []
+    """It commits again two round trips before the proofs end."""
+    assert moves_ms("region_reset", 0.3, latency_us=FAR, **ASYNCHRONOUS) == []
 
 
 def test_a_synchronous_queue_does_not_wait():
@@ -60,10 +61,10 @@ def test_an_owner_that_reaches_only_the_nodes_stays():
 class BrokenLinks(Script):
     """Each cut has a manager, a node, its beginning and end in milliseconds, and whether it resets the connection."""
 
-    def __init__(self, *cuts):
+    def __init__(self, *cuts, **plan):
         self._cuts = cuts
         load_us = BEGIN_US + max(cut[3] for cut in cuts) * MS + SECOND
-        super().__init__(load_us=load_us, think_us=400 * MS, **ASYNCHRONOUS)
+        super().__init__(load_us=load_us, think_us=400 * MS, **ASYNCHRONOUS, **plan)
 
     def _start_clients(self, kind):
         super()._start_clients(kind)
@@ -83,3 +84,8 @@ def test_losses_of_nodes_count_only_while_they_overlap(is_planted, monkeypatch):
         monkeypatch.setattr(NodeLink, "absence_ms", lambda link, _: (link.absent_since_ms["ma"], inf))
     with pytest.raises(AssertionError, match="P10") if is_planted else nullcontext():
         assert BrokenLinks(*cuts).history.takeovers == []
+
+
+def test_a_new_link_counts_even_if_the_candidate_cannot_ask_its_node():
+    cuts = ("mb", "nc", 0, 5_000, True), ("ma", "nb", 1_000, 5_000, False), ("ma", "nc", 1_300, 1_600, True)
+    assert BrokenLinks(*cuts, latency_us=FAR).history.takeovers == []

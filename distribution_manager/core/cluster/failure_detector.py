@@ -23,7 +23,7 @@ from distribution_manager.core.cluster.records import ManagerProcess, ShardRecor
 from distribution_manager.core.limits import FIRST_LINKS_MS, LAPSE_COUNTS_MS, UNSEEN_GRACE_MS, WELL_AFTER_MS
 from shadowq.protocol.etcd_reports import EtcdReport
 from shadowq.protocol.limits import SILENCE_BOUND_MS
-from shadowq.protocol.link_reports import DOWN_MS, LinkReport
+from shadowq.protocol.link_reports import LinkReport
 from shadowq.protocol.node_messages import NO_FAULTS, LinkState, Load, Sighting, Welcome
 from shadowq.protocol.saturation import Saturation
 
@@ -171,8 +171,6 @@ class FailureDetector:
         self.manager_probes: dict[str, LinkProbe] = defaultdict(LinkProbe)
         self.reports: dict[str, tuple[int, LinkReport]] = {}
         """By manager, this one too: a process id, and its newest report."""
-        self._down_since_ms: dict[str, dict[str, int]] = {}
-        """By other manager and node: since when its reports call that link down."""
         self.stall_ms = 0
         """The length of this process's pauses, while it is paused most of the time."""
         self.result_bytes = 0
@@ -256,7 +254,6 @@ class FailureDetector:
                 del by_peer[peer]
         kept |= {f"managers/{manager}" for manager in self.seen_running().values()}
         self.reports = {manager: one for manager, one in self.reports.items() if f"managers/{manager}" in kept}
-        self._down_since_ms = {manager: one for manager, one in self._down_since_ms.items() if manager in self.reports}
 
     def report_of(self, process: ManagerProcess) -> LinkReport:
         process_id, report = self.reports.get(process.manager, (None, NO_REPORT))
@@ -271,24 +268,8 @@ class FailureDetector:
         before = self.report_of(process)
         if report.number > before.number:
             self.reports[process.manager] = process.process_id, report
-            known = self._down_since_ms.get(process.manager, {}) if before.number else {}
-            down = (node for node, found in report.impaired.items() if found.delay_ms >= DOWN_MS)
-            self._down_since_ms[process.manager] = {node: known.get(node, now_ms) for node in down}
             if self._worse_links(before) >= max(2, quorum(len(self.nodes))):
                 self._unwell[process.manager] = process.process_id, now_ms
-
-    def newly_down(self, manager: str, now_ms: int) -> set[str]:
-        """The nodes whose links its reports have called down for less than SILENCE_BOUND_MS.
-
-        Such a link may carry commits already: a new connection counts as down until it has passed its proof.
-        Nodes that have missed the manager for that long themselves are left out, as are those that we cannot reach.
-        """
-        return {
-            node
-            for node, at_ms in self._down_since_ms.get(manager, {}).items()
-            if node in self.nodes
-            and now_ms - min(at_ms, self.nodes[node].absent_since_ms.get(manager, at_ms)) < SILENCE_BOUND_MS
-        }
 
     def _worse_links(self, report: LinkReport) -> int:
         """How many nodes are impaired for the report's manager, but not for this one."""

@@ -3,8 +3,11 @@
 Model: an answer is *late* if its round trip and the peer's write time exceed the link's distance by LATE_BY_MS. A link
 is *impaired* when all answers have been late for a while: a lost packet or a burst does not last. While work fills
 packets, so do some pulses. If those are dropped, TCP delivers nothing behind them, and the link falls silent.
-Invariant: after a connection has ended, the link counts as silent until a large pulse has gone both ways (the *proof*),
-unless small packets will do: see ``greeted``.
+Invariants:
+- After a connection has ended, the link counts as silent until a large pulse has gone both ways (the *proof*), unless
+  small packets will do: see ``greeted``.
+- A silent link is *down* only if no connection that may carry work has answered for SILENCE_BOUND_MS. A new connection
+  carries commits before its proof ends, and an owner whose links are down loses its asynchronous queues (P10).
 """
 
 from __future__ import annotations
@@ -55,6 +58,8 @@ class LinkProbe:
         self._open: deque[int] = deque()
         self._was_greeted = False
         self._padded_ms = self._waived_ms = -inf
+        self._usable_ms = -inf
+        """When the peer last answered over a connection that may carry work."""
         self._answered_ms = self._took_ms = self._write_ms = 0
         self._late_since_ms: int | None = None
         self._broken_since_ms: int | None = None
@@ -99,6 +104,7 @@ class LinkProbe:
         else:
             self._end_proof()
         self._was_greeted = True
+        self._note_usable(now_ms)
 
     def pulse(self, now_ms: int, *, pads: bool = False, continues_proof: bool = False) -> bytes:
         """A pulse is sent. Returns its padding."""
@@ -118,12 +124,17 @@ class LinkProbe:
                 self._open.popleft()
             self._measure(sent_ms, write_ms, now_ms)
         self._write_ms, self.last_ms = write_ms, now_ms - sent_ms + write_ms
+        self._note_usable(now_ms)
         if self.is_proven or padding_bytes + HEADERS_BYTES <= self._arrived_bytes:
             return False
         self._arrived_bytes = padding_bytes + HEADERS_BYTES
         if self._arrived_bytes >= PROOF_BYTES:
             self._end_proof()
         return not self.is_proven
+
+    def _note_usable(self, now_ms: int) -> None:
+        if not self.has_failed_proof:  # otherwise the connection is on trial, and carries only pulses
+            self._usable_ms = now_ms
 
     def _end_proof(self) -> None:
         self._broken_since_ms, self._arrived_bytes, self._limit_bytes = None, 0, 0
@@ -161,11 +172,11 @@ class LinkProbe:
     def assess(self, now_ms: int, silent_ms: int, *, is_loaded: bool, is_busy: bool) -> None:
         """``silent_ms``: for how long any data is overdue. ``is_busy``: a process at either end lacks CPU time."""
         if self._broken_since_ms is not None:
-            silent_ms = now_ms - self._broken_since_ms
+            silent_ms = min(now_ms - self._broken_since_ms, SILENCE_BOUND_MS)
         self.current_ms = max(self._took_ms, now_ms - self._open[0] if self._open else 0, silent_ms)
         if self._write_ms >= NO_PROGRESS_MS:
             self.current_ms, self.impairment = DOWN_MS, Impairment(DOWN_MS, SLOW_DISK)
-        elif silent_ms >= SILENCE_BOUND_MS:
+        elif min(silent_ms, now_ms - self._usable_ms) >= SILENCE_BOUND_MS:
             is_limited = self._limit_bytes >= HEADERS_BYTES and now_ms - self._limit_met_ms < LIMIT_KEPT_MS
             self.current_ms = DOWN_MS
             self.impairment = Impairment(DOWN_MS, PACKET_SIZE if is_limited else SILENT, self._limit_bytes * is_limited)

@@ -32,9 +32,6 @@ def health_of(env: Environment, shard: ShardKey, record: ShardRecord, process: M
     if env.version < versions.PROBES:
         return Health(0, suspected, gone)
     impaired = links.report_of(process).impaired
-    if impaired and process != env.me and may_lose_sends(env, shard):
-        doubtful = links.newly_down(process.manager, now_ms)
-        impaired = {node: found for node, found in impaired.items() if node not in doubtful}
     delays_ms = (
         DOWN_MS if _has_no_vote(env, shard, one) else impaired[one.node].delay_ms if one.node in impaired else 0
         for one in record.replicas

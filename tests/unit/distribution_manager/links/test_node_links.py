@@ -15,7 +15,7 @@ import pytest
 
 from distribution_manager.links import dialling
 from distribution_manager.links.node_links import NodeLinks, in_frames
-from distribution_manager.links.settings import BACKOFF_MAX_S
+from distribution_manager.links.settings import BACKOFF_MAX_S, QUICK_REDIALS
 from shadowq.protocol.node_messages import (
     LOG_START,
     Append,
@@ -91,6 +91,17 @@ async def test_a_restarted_node_is_reached_soon(
     await node.start()
     await until(lambda: journal.count("up") == 2)
     assert 0 < max(asked) <= BACKOFF_MAX_S
+
+
+async def test_a_stable_link_is_dialled_again_quickly_and_then_slowly(links, node, journal, monkeypatch):
+    asked, pauses = [], dialling.pauses
+    monkeypatch.setattr(dialling, "pauses", lambda backoff: (asked.append(one) or 0.001 for one in pauses(backoff)))
+    monkeypatch.setattr(dialling, "STABLE_AFTER_S", 0)
+    links.set_targets({"n1": node.address})
+    await until(lambda: journal.count("up") == 1)
+    await node.stop()
+    await until(lambda: len(asked) > 2 * QUICK_REDIALS)
+    assert max(asked[:QUICK_REDIALS]) <= 0.1 < BACKOFF_MAX_S / 2 <= asked[-1]
 
 
 async def test_targets_change(links: NodeLinks, node: FakeNode, journal: Journal) -> None:

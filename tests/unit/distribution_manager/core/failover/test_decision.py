@@ -65,3 +65,18 @@ def test_slow_because_sick_is_told_from_distant_and_busy(round_trips_ms, excuse,
         now_ms += took_ms
         probe.assess(now_ms, 0, is_loaded=excuse == "loaded", is_busy=excuse == "busy")
     assert probe.delay_ms == delay_ms
+
+
+@pytest.mark.parametrize(("lost_proofs", "is_down"), [(0, [False, True]), (1, [True, True])])
+def test_an_unproven_connection_is_down_only_if_it_is_silent_or_on_trial(lost_proofs, is_down):
+    probe, found = LinkProbe(), []
+    for now_ms in range(1 + lost_proofs):
+        probe.greeted(now_ms, pads=True, is_needed=False)
+        probe.unlinked(now_ms)
+    probe.greeted(DOWN_MS, pads=True, is_needed=False)
+    probe.answered(DOWN_MS, len(probe.pulse(DOWN_MS)), 0, DOWN_MS + 200)
+    for silent_ms in (1_499, 1_500):
+        probe.assess(DOWN_MS + 200 + silent_ms, 0, is_loaded=False, is_busy=False)
+        assert probe.impairment is not None
+        found.append(probe.delay_ms >= DOWN_MS)
+    assert found == is_down
