@@ -246,7 +246,7 @@ def _releases(look: Look) -> Iterator[Finding]:
             found[process["version"]].append(process["name"])
     if len(found) > 1:
         problem = "; ".join(f"{version} on {first_names(names)}" for version, names in sorted(found.items()))
-        remedy = "If no upgrade is in progress, some processes were missed: restart them with the newest release."
+        remedy = "If no upgrade or rollback is in progress, restart the missed processes with the intended release."
         yield Finding("releases", "cluster", f"mixed releases: {problem}", remedy)
 
 

@@ -25,7 +25,7 @@ from distribution_manager.core.cluster.records import (
 )
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.failover.detours import has_detour
-from distribution_manager.core.failover.evidence import health_of
+from distribution_manager.core.failover.evidence import health_of, may_lose_sends
 from distribution_manager.core.failover.succession import can_be_claimed, has_failed, may_be_taken_in_doubt
 from distribution_manager.core.health.health_reports import UNANSWERED_MS, HealthReports
 from distribution_manager.core.recovery.recovery_fencing import Recoveries
@@ -189,15 +189,18 @@ class Judge:
         self, shard: ShardKey, owner: ManagerProcess, able: dict[ManagerProcess, View], *, unlocked: bool
     ) -> QueueVerdict:
         name = owner.manager
+        remedy = f"Repair the network of {name}, or stop it."
+        if may_lose_sends(self._env, shard):
+            remedy = f"An asynchronous queue fails over later, so ask again. If this lasts: {remedy}"
         if owner not in self._heard:
             reason = f"the owner {name} does not answer {self._env.me.manager}, and too few nodes report it as failed"
-            return QueueVerdict("unknown", "owner-unreachable", reason, f"Repair the network of {name}, or stop it.")
+            return QueueVerdict("unknown", "owner-unreachable", reason, remedy)
         if owner not in self.views:
-            reason = f"the owner {name} has just started, or runs a release that reports too little"
+            reason = f"the owner {name} has just started or reconnected, or runs a release that reports too little"
             return QueueVerdict("unknown", "old-release", reason, _ASK_AGAIN)
         if owner not in able:
             reason = f"the owner {name} reaches no quorum, and too few nodes report it as failed"
-            return QueueVerdict("unavailable", "owner-cut-off", reason, f"Repair the network of {name}, or stop it.")
+            return QueueVerdict("unavailable", "owner-cut-off", reason, remedy)
         if unlocked and not able[owner].has_etcd:
             reason = f"the first use needs a lock in etcd, which {name} cannot reach"
             return QueueVerdict("unavailable", "needs-etcd", reason, _BRING_ETCD)

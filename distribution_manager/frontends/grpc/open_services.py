@@ -85,7 +85,8 @@ class OpenServices:
         try:
             await method(context)
         except TimeoutError:  # Clients take UNAVAILABLE for a load balancer without managers.
-            _fail(context, grpc.StatusCode.RESOURCE_EXHAUSTED, "The request did not end in time.")
+            text = f"The request did not end in time, or was the oldest of over {UNFINISHED_MAX} unfinished ones."
+            _fail(context, grpc.StatusCode.RESOURCE_EXHAUSTED, text)
         except DecodeError:
             _fail(
                 context,
