@@ -352,7 +352,7 @@ class ManagerCore:
         if not fits or not self.rollback_detector.accepts(node, welcome):
             return
         self._heartbeats.node_up(node, is_needed=self.reach.needs(node))
-        if self.env.links.node_probes[node].has_failed_proof:
+        if self.env.links.node_probes[node].is_on_trial:
             self._trials.begin(node, welcome)
         else:
             self._use_link(node, welcome)

@@ -41,6 +41,8 @@ class ManagerLinks:
         self._pending = pending
         self._links: dict[LinkId, _Link] = {}
         self._sightings: dict[str, Sighting] = {}
+        self._absent_since_ms: dict[str, int] = {}
+        """For each manager whose link is silent or closed, the first tick that found it so."""
         self._ticked_ms: int | None = None
         self._pulsed_ms = -STALLED_MS - 1
         self._watchful_from_ms = 0
@@ -56,7 +58,11 @@ class ManagerLinks:
         before = self._sightings.get(hello.manager)
         if before is None or before.process_id != hello.process_id or before.report is None:
             self._report(Sighting(hello.manager, hello.process_id, LinkState.UP))  # or else its first frame will
-        self._pending.sends.append((link, Sightings(list(self._sightings.values()))))
+        self._pending.sends.append((link, self._all_sightings(now.monotonic_ms)))
+
+    def _all_sightings(self, now_ms: int) -> Sightings:
+        absent_ms = {manager: now_ms - since_ms for manager, since_ms in self._absent_since_ms.items()}
+        return Sightings([replace(one, absent_ms=absent_ms.get(one.manager, 0)) for one in self._sightings.values()])
 
     def welcome_again(self, welcome: Welcome) -> None:
         """Tells all managers who this node is now, and anew which managers it sees."""
@@ -145,6 +151,9 @@ class ManagerLinks:
                 known.heard_ms = max(known.heard_ms, now.monotonic_ms - SILENCE_BOUND_MS // 2)
             elif now.monotonic_ms - known.heard_ms > SILENCE_BOUND_MS:
                 self._worsen(known, LinkState.SILENT)
+        for sighting in self._sightings.values():
+            if sighting.state in {LinkState.SILENT, LinkState.CLOSED}:
+                self._absent_since_ms.setdefault(sighting.manager, now.monotonic_ms)
 
     def _worsen(self, known: _Link, state: LinkState) -> None:
         sighting = self._sightings[known.manager]
@@ -153,6 +162,8 @@ class ManagerLinks:
             self._report(replace(sighting, state=state))
 
     def _report(self, sighting: Sighting) -> None:
+        if sighting.state is LinkState.UP:
+            self._absent_since_ms.pop(sighting.manager, None)
         if self._sightings.get(sighting.manager) != sighting:
             self._sightings[sighting.manager] = sighting
             self._pending.sends += [(link, Sightings([sighting])) for link in self._links]

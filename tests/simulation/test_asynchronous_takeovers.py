@@ -10,11 +10,11 @@ import pytest
 from distribution_manager.core.cluster.failure_detector import NodeLink
 from distribution_manager.core.failover import evidence
 from tests.cluster.loop import MS, SECOND
-from tests.simulation.gray.matrix import Gray, between
-from tests.simulation.gray.world import ASYNCHRONOUS, GrayWorld
+from tests.simulation.gray.matrix import Gray, between, places
+from tests.simulation.gray.world import ASYNCHRONOUS, FAR, GrayWorld
 from tests.simulation.outages.script import BEGIN_US, Script, fault
 
-FAR = {one: {other: 100 if one == other else 75 * MS for other in "abc"} for one in "abc"}
+OVERSEAS = {one: {other: 100 if one == other else 75 * MS for other in "abc"} for one in "abc"}
 
 
 def moves_ms(kind, lasts_s, **plan):
@@ -35,7 +35,7 @@ def test_a_long_outage_moves_the_queue_after_the_promised_time(kind):
 
 def test_a_distant_owner_stays_although_its_new_links_are_not_proven_in_time():
     """It commits again two round trips before the proofs end."""
-    assert moves_ms("region_reset", 0.3, latency_us=FAR, **ASYNCHRONOUS) == []
+    assert moves_ms("region_reset", 0.3, latency_us=OVERSEAS, **ASYNCHRONOUS) == []
 
 
 def test_a_synchronous_queue_does_not_wait():
@@ -81,11 +81,43 @@ def test_losses_of_nodes_count_only_while_they_overlap(is_planted, monkeypatch):
     """The owner is soon back at nc, but mb does not hear of that."""
     cuts = ("ma", "nc", 0, 3_000, True), ("ma", "nb", 2_800, 6_800, True), ("mb", "nc", 3_050, 7_000, False)
     if is_planted:
-        monkeypatch.setattr(NodeLink, "absence_ms", lambda link, _: (link.absent_since_ms["ma"], inf))
+        monkeypatch.setattr(NodeLink, "absence", lambda link, _: (link.absent_since_ms["ma"], inf))
     with pytest.raises(AssertionError, match="P10") if is_planted else nullcontext():
         assert BrokenLinks(*cuts).history.takeovers == []
 
 
 def test_a_new_link_counts_even_if_the_candidate_cannot_ask_its_node():
     cuts = ("mb", "nc", 0, 5_000, True), ("ma", "nb", 1_000, 5_000, False), ("ma", "nc", 1_300, 1_600, True)
-    assert BrokenLinks(*cuts, latency_us=FAR).history.takeovers == []
+    assert BrokenLinks(*cuts, latency_us=OVERSEAS).history.takeovers == []
+
+
+@pytest.mark.parametrize("resets", [2, 5])
+def test_further_resets_during_the_proof_move_nothing(resets):
+    cuts = [("ma", node, at_ms, at_ms + 1, True) for node in ("nb", "nc") for at_ms in range(0, resets * 450, 450)]
+    assert BrokenLinks(*cuts, latency_us=OVERSEAS).history.takeovers == []
+
+
+def test_a_dead_owner_is_replaced_although_the_candidates_keep_reconnecting():
+    class Flapping(GrayWorld):
+        def _start_clients(self, kind):
+            super()._start_clients(kind)
+            for at_ms in range(0, 4_000, 1_200):
+                self.loop.later(BEGIN_US + at_ms * MS, self._reset)
+
+        def _reset(self):
+            for one in list(self.network.connections.values()):
+                if one.listener.name in self.nodes and one.dialler.region != one.listener.region:
+                    one.reset()
+
+    world = Flapping(Gray("down", processes=("ma",)), held_s=4, think_us=400 * MS, **ASYNCHRONOUS)
+    assert world.run().violations == []
+    assert 1_500 * MS <= world.history.takeovers[0].at_us - world.began_us < 2_200 * MS
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [5, 15, 16])
+def test_small_answers_do_not_keep_an_owner_whose_work_stalls(seed):
+    limit = Gray("mtu", between(places("a"), places("bc")), amount=1_400)
+    world = GrayWorld(limit, body_bytes=2_000, seed=seed, held_s=7, think_us=400 * MS, **ASYNCHRONOUS | FAR)
+    assert world.run().violations == []
+    assert world.history.takeovers[0].at_us - world.began_us < 3 * SECOND

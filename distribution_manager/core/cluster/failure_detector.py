@@ -110,7 +110,7 @@ class NodeLink:
         """When it last ceased to suspect each manager's present process."""
         self.absent_since_ms: dict[str, int] = {}
         """For each manager whose link it sees closed or silent: since when, at the latest."""
-        self.confirmed_ms = now_ms
+        self.confirmed_ms = -inf
         """When we sent the last ping that it has answered. All sightings from before then have arrived."""
 
     @property
@@ -125,7 +125,7 @@ class NodeLink:
             return now_ms - self.up_since_ms >= UNSEEN_GRACE_MS
         return sighting.process_id != owner.process_id or sighting.state not in _RUNNING
 
-    def absence_ms(self, owner: ManagerProcess) -> tuple[float, int]:
+    def absence(self, owner: ManagerProcess) -> tuple[float, float]:
         """From when to when a process that it sees gone has certainly been so. A restarted one never returns."""
         sighting = self.sightings.get(owner.manager)
         if sighting is not None and sighting.process_id != owner.process_id:
@@ -324,9 +324,12 @@ class FailureDetector:
     def has_stayed_gone(self, record: ShardRecord, owner: ManagerProcess, now_ms: int) -> bool:
         """Whether a quorum of the shard's nodes have been without its owner for the same SILENCE_BOUND_MS."""
         links = filter(None, map(self.nodes.get, record.nodes))
-        absences = [link.absence_ms(owner) for link in links if link.sees_gone(owner, now_ms)]
-        votes = (sum(since <= start <= until - SILENCE_BOUND_MS for since, until in absences) for start, _ in absences)
-        return max(votes, default=0) >= quorum(len(record.replicas))
+        absences = [link.absence(owner) for link in links if link.sees_gone(owner, now_ms)]
+
+        def votes(start_ms: float) -> int:
+            return sum(since_ms <= start_ms <= until_ms - SILENCE_BOUND_MS for since_ms, until_ms in absences)
+
+        return any(votes(since_ms) >= quorum(len(record.replicas)) for since_ms, _ in absences)
 
     def sighted(self, link: NodeLink, sighting: Sighting, now_ms: int) -> None:
         manager, before = sighting.manager, link.sightings.get(sighting.manager)
@@ -338,7 +341,8 @@ class FailureDetector:
         if sighting.state in _RUNNING:
             link.absent_since_ms.pop(manager, None)
         else:
-            link.absent_since_ms.setdefault(manager, now_ms - SILENCE_BOUND_MS * (sighting.state is LinkState.SILENT))
+            unnoticed_ms = SILENCE_BOUND_MS if sighting.state is LinkState.SILENT else 0
+            link.absent_since_ms.setdefault(manager, now_ms - sighting.absent_ms - unnoticed_ms)
         link.sightings[manager] = sighting
         if sighting.report is not None and sighting.state in _RUNNING:
             self.hear_report(ManagerProcess(manager=manager, process_id=sighting.process_id), sighting.report, now_ms)

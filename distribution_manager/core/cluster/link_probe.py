@@ -38,6 +38,8 @@ PROOF_BYTES = 10_000
 """More than a jumbo frame."""
 PACKET_STEPS_BYTES = (576, 1_000, 1_200, 1_280, 1_400, 1_500, 4_000, 8_500, PROOF_BYTES)
 """After a proof was lost, pulses grow in these steps, to tell operators the limit."""
+RESETS_EXCUSED_MS = 3_000
+"""If resets prevent a proof for longer than this, large packets may be their cause, and the proof has failed."""
 LIMIT_KEPT_MS = 20_000
 WAIVED_EVERY_MS = 30_000
 """A link is used despite a failed proof at most this often: work may stall it again."""
@@ -57,6 +59,8 @@ class LinkProbe:
         """The last answer's time, even if this process has stalled meanwhile."""
         self._open: deque[int] = deque()
         self._was_greeted = False
+        self._has_stalled = False
+        """The last proven connection ended in silence, perhaps because it had lost a large packet."""
         self._padded_ms = self._waived_ms = -inf
         self._usable_ms = -inf
         """When the peer last answered over a connection that may carry work."""
@@ -90,11 +94,17 @@ class LinkProbe:
     def has_failed_proof(self) -> bool:
         return self._limit_bytes > 0
 
+    @property
+    def is_on_trial(self) -> bool:
+        """Whether work would probably stall in a new connection, so that it must wait for the proof."""
+        return self.has_failed_proof or self._has_stalled
+
     def greeted(self, now_ms: int, *, pads: bool, is_needed: bool) -> None:
         """A connection has opened. A proof begins, unless this is the first one, or a last resort.
 
         ``pads``: work fills packets. ``is_needed``: some shard cannot be served without this link.
         """
+        self._has_stalled &= pads
         may_do = self._limit_bytes > (PACKET_BYTES if pads else 0)
         if is_needed and may_do and now_ms - self._waived_ms >= WAIVED_EVERY_MS:
             self._waived_ms = now_ms
@@ -133,11 +143,12 @@ class LinkProbe:
         return not self.is_proven
 
     def _note_usable(self, now_ms: int) -> None:
-        if not self.has_failed_proof:  # otherwise the connection is on trial, and carries only pulses
+        if not self.is_on_trial:
             self._usable_ms = now_ms
 
     def _end_proof(self) -> None:
         self._broken_since_ms, self._arrived_bytes, self._limit_bytes = None, 0, 0
+        self._has_stalled = False
 
     def _measure(self, sent_ms: int, write_ms: int, now_ms: int) -> None:
         self.distance_ms = min(now_ms - sent_ms, self.distance_ms + DISTANCE_RISE * (now_ms - self._answered_ms))
@@ -158,6 +169,9 @@ class LinkProbe:
         """There is no connection, or it has just been replaced."""
         if self._broken_since_ms is None:
             self._broken_since_ms = self._open[0] if self._open else now_ms
+            self._has_stalled = now_ms - self._usable_ms >= SILENCE_BOUND_MS
+        if now_ms - self._usable_ms < SILENCE_BOUND_MS and now_ms - self._broken_since_ms < RESETS_EXCUSED_MS:
+            self._arrived_bytes = 0  # another reset has cut the proof short, which says nothing about packet sizes
         if self._arrived_bytes:
             self._limit_met_ms = now_ms if self._arrived_bytes == self._limit_bytes else -inf
         self._limit_bytes, self._arrived_bytes = self._arrived_bytes or self._limit_bytes, 0
@@ -172,11 +186,12 @@ class LinkProbe:
     def assess(self, now_ms: int, silent_ms: int, *, is_loaded: bool, is_busy: bool) -> None:
         """``silent_ms``: for how long any data is overdue. ``is_busy``: a process at either end lacks CPU time."""
         if self._broken_since_ms is not None:
-            silent_ms = min(now_ms - self._broken_since_ms, SILENCE_BOUND_MS)
+            silent_ms = min(now_ms - self._broken_since_ms, SILENCE_BOUND_MS)  # or it would grow to DOWN_MS
+        is_down = silent_ms >= SILENCE_BOUND_MS and now_ms - self._usable_ms >= SILENCE_BOUND_MS
         self.current_ms = max(self._took_ms, now_ms - self._open[0] if self._open else 0, silent_ms)
         if self._write_ms >= NO_PROGRESS_MS:
             self.current_ms, self.impairment = DOWN_MS, Impairment(DOWN_MS, SLOW_DISK)
-        elif min(silent_ms, now_ms - self._usable_ms) >= SILENCE_BOUND_MS:
+        elif is_down:
             is_limited = self._limit_bytes >= HEADERS_BYTES and now_ms - self._limit_met_ms < LIMIT_KEPT_MS
             self.current_ms = DOWN_MS
             self.impairment = Impairment(DOWN_MS, PACKET_SIZE if is_limited else SILENT, self._limit_bytes * is_limited)

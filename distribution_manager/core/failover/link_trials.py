@@ -1,4 +1,4 @@
-"""New connections to nodes whose last one has opened, but not carried a large pulse (cluster/link_probe.py).
+"""New connections to nodes whose last one may have stalled on a large packet (cluster/link_probe.py).
 
 Invariant: a connection on trial carries only pulses, and its node counts as unreachable. Work would stall in it again.
 """

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import ReplicaId
 from distribution_manager.core.environment import Environment
+from distribution_manager.core.failover.decision import Failure
 from distribution_manager.core.queue_config.shard_layout import is_asynchronous
 from distribution_manager.core.shard.change_reasons import HANDOFF
 from shadowq.protocol.node_messages import Echo, Pong
@@ -73,7 +74,7 @@ class PatientTakeovers:
         if owner is None or not owner.alive or (leader := owner.core.ownership.leader(shard)) is None:
             return
         world.coverage.reach("an asynchronous queue is taken from a running owner")
-        if self._had_quorum(shard, owner.name, leader.record.replicas):
+        if cause == Failure.SLOW or self._had_quorum(shard, owner.name, leader.record.replicas):
             text = f"{owner.name} had a quorum when {env.me.manager} began at {world.loop.now_us / SECOND} s ({cause})"
             self._hasty[shard, env.me.manager] = owner.name, text
 

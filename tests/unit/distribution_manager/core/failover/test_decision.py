@@ -70,7 +70,7 @@ def test_slow_because_sick_is_told_from_distant_and_busy(round_trips_ms, excuse,
 @pytest.mark.parametrize(("lost_proofs", "is_down"), [(0, [False, True]), (1, [True, True])])
 def test_an_unproven_connection_is_down_only_if_it_is_silent_or_on_trial(lost_proofs, is_down):
     probe, found = LinkProbe(), []
-    for now_ms in range(1 + lost_proofs):
+    for now_ms in (0, 4_000)[: 1 + lost_proofs]:
         probe.greeted(now_ms, pads=True, is_needed=False)
         probe.unlinked(now_ms)
     probe.greeted(DOWN_MS, pads=True, is_needed=False)
@@ -80,3 +80,13 @@ def test_an_unproven_connection_is_down_only_if_it_is_silent_or_on_trial(lost_pr
         assert probe.impairment is not None
         found.append(probe.delay_ms >= DOWN_MS)
     assert found == is_down
+
+
+def test_a_link_that_is_always_reset_before_its_proof_ends_up_down():
+    probe, down_ms = LinkProbe(), []
+    for now_ms in range(0, 5_000, 500):
+        probe.greeted(now_ms, pads=True, is_needed=False)
+        probe.assess(now_ms, 0, is_loaded=False, is_busy=False)
+        down_ms += [now_ms] * (probe.delay_ms >= DOWN_MS)
+        probe.unlinked(now_ms + 100)
+    assert down_ms == [4_500]
