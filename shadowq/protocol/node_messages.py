@@ -588,7 +588,7 @@ class Sighting(Value, frozen=True):
     link: int = 0
     """The connection that brought the report. If it changes, a Relay may have been lost."""
     absent_ms: int = 0
-    """After Welcome, this says for how long the link has been silent or closed. Releases before 0.5 send none."""
+    """Tells a new connection for how long this link has been silent or closed. Releases before 0.5 send none."""
 
 
 class Sightings(Value, frozen=True, tag=51):

@@ -120,4 +120,4 @@ def test_small_answers_do_not_keep_an_owner_whose_work_stalls(seed):
     limit = Gray("mtu", between(places("a"), places("bc")), amount=1_400)
     world = GrayWorld(limit, body_bytes=2_000, seed=seed, held_s=7, think_us=400 * MS, **ASYNCHRONOUS | FAR)
     assert world.run().violations == []
-    assert world.history.takeovers[0].at_us - world.began_us < 3 * SECOND
+    assert world.history.takeovers[0].manager == "mb"

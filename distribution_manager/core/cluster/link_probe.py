@@ -8,6 +8,7 @@ Invariants:
   small packets will do: see ``greeted``.
 - A silent link is *down* only if no connection that may carry work has answered for SILENCE_BOUND_MS. A new connection
   carries commits before its proof ends, and an owner whose links are down loses its asynchronous queues (P10).
+- A connection is *on trial*, and carries no work, after a failed proof or a stall with large work. A reset is neither.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ PROOF_BYTES = 10_000
 """More than a jumbo frame."""
 PACKET_STEPS_BYTES = (576, 1_000, 1_200, 1_280, 1_400, 1_500, 4_000, 8_500, PROOF_BYTES)
 """After a proof was lost, pulses grow in these steps, to tell operators the limit."""
-RESETS_EXCUSED_MS = 3_000
+RESETS_EXCUSED_MS = 2_000
 """If resets prevent a proof for longer than this, large packets may be their cause, and the proof has failed."""
 LIMIT_KEPT_MS = 20_000
 WAIVED_EVERY_MS = 30_000
@@ -104,7 +105,7 @@ class LinkProbe:
 
         ``pads``: work fills packets. ``is_needed``: some shard cannot be served without this link.
         """
-        self._has_stalled &= pads
+        self._has_stalled &= pads and not is_needed
         may_do = self._limit_bytes > (PACKET_BYTES if pads else 0)
         if is_needed and may_do and now_ms - self._waived_ms >= WAIVED_EVERY_MS:
             self._waived_ms = now_ms
@@ -140,6 +141,7 @@ class LinkProbe:
         self._arrived_bytes = padding_bytes + HEADERS_BYTES
         if self._arrived_bytes >= PROOF_BYTES:
             self._end_proof()
+            self._note_usable(now_ms)
         return not self.is_proven
 
     def _note_usable(self, now_ms: int) -> None:

@@ -84,9 +84,23 @@ def test_an_unproven_connection_is_down_only_if_it_is_silent_or_on_trial(lost_pr
 
 def test_a_link_that_is_always_reset_before_its_proof_ends_up_down():
     probe, down_ms = LinkProbe(), []
-    for now_ms in range(0, 5_000, 500):
+    for now_ms in range(0, 4_000, 500):
         probe.greeted(now_ms, pads=True, is_needed=False)
         probe.assess(now_ms, 0, is_loaded=False, is_busy=False)
         down_ms += [now_ms] * (probe.delay_ms >= DOWN_MS)
         probe.unlinked(now_ms + 100)
-    assert down_ms == [4_500]
+    assert down_ms == [3_500]
+
+
+@pytest.mark.parametrize(
+    ("pads", "is_needed", "waits"), [(True, False, True), (True, True, False), (False, False, False)]
+)
+def test_after_a_stall_large_work_waits_for_one_proof_unless_the_link_is_needed(pads, is_needed, waits):
+    probe = LinkProbe()
+    probe.greeted(0, pads=pads, is_needed=False)
+    probe.unlinked(2_000)
+    probe.greeted(2_500, pads=pads, is_needed=is_needed)
+    assert probe.is_on_trial == waits
+    probe.answered(2_500, len(probe.pulse(2_500, continues_proof=True)), 0, 2_600)
+    probe.unlinked(2_700)
+    assert not probe.is_on_trial
