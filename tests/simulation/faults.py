@@ -86,6 +86,8 @@ class Faults(OutageFaults, ShardFaults):
             process.resume()
             if abs(process.clock.offset_ms) > self.world.plan.skew_ms:
                 process.clock.offset_ms = 0
+        if set_ms := sum(step_ms for _, step_ms in self.world.history.clock_steps):
+            self.world.history.clock_steps.append((self.world.loop.now_us, -set_ms))
 
     def _node(self, random: Random) -> NodeProcess:
         return random.choice(self.world.node_list)
@@ -514,6 +516,7 @@ class Faults(OutageFaults, ShardFaults):
         set_ms = random.choice((-BEYOND_MS, BEYOND_MS))
         for process in self.world.processes.values():
             process.clock.offset_ms += set_ms
+        self.world.history.clock_steps.append((self.world.loop.now_us, set_ms))
 
     # --- versions --------------------------------------------------------------------------------------------------
 

@@ -136,6 +136,13 @@ class History(msgspec.Struct):
     may_fall_short: bool = False
     hold_ups: list[tuple[int, int]] = []
     """From when to when messages for a node have waited. Then periods may last longer: see checkers/common.py."""
+    clock_steps: list[tuple[int, int]] = []
+    """When all wall clocks were set, and by how many milliseconds."""
+    after_restarts: list[tuple[int, str, int]] = []
+    """The takeovers at which at least half of the answering replicas had only wall clocks to tell the shard's time.
+
+    Each has its time, its queue, and the number of up-to-date replicas that had kept counting.
+    """
     evicted: set[str] = set()
     """The bodies of the messages that a full shard has made dead letters."""
     evictions: dict[tuple[int, int], list[MessageId]] = {}

@@ -96,6 +96,27 @@ def test_two_holders() -> None:
     assert story.found() == ["holders"]
 
 
+@pytest.mark.parametrize(
+    ("step", "takeover", "found"),
+    [
+        ((1_100_000, 600), (1_200_000, S, 0), []),
+        ((1_100_000, 400), (1_200_000, S, 0), ["holders"]),
+        ((1_100_000, -600), (1_200_000, S, 0), ["holders"]),
+        ((1_300_000, 600), (1_200_000, S, 0), ["holders"]),
+        ((1_100_000, 600), (1_200_000, S, 1), ["holders"]),
+        ((1_100_000, 600), (1_200_000, F, 0), ["holders"]),
+        ((1_100_000, 600), (1_600_000, S, 0), ["holders"]),
+    ],
+)
+def test_a_step_of_the_clocks_ends_a_hold_only_if_its_replicas_have_restarted(step, takeover, found):
+    story = Story(clock_steps=[step], after_restarts=[takeover])
+    story.send(S, "a", 1)
+    story.receive(S, ("a", 1, 1, 1), at=(1_000, 1_010))
+    story.receive(S, ("a", 1, 1, 2), at=(1_500, 1_510))
+    story.delete(S, 1, 2)
+    assert story.found() == found
+
+
 def test_one_holder_after_the_other() -> None:
     story = Story()
     story.send(S, "a", 1)

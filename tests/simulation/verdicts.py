@@ -63,6 +63,11 @@ class Verdicts:
 
         return answered
 
+    def looked_up(self, me: Process, shard: str) -> None:
+        """The queue has committed a retry's lookup. If a path admits one operation at a time, the sends come later."""
+        if self._world.plan.bounds.get("flight_bytes") == 1:
+            self._excused_us[me, queue_id_of(shard)] = self._world.loop.now_us
+
     def look(self) -> None:
         for manager in self._world.manager_list:
             if manager.alive:

@@ -45,7 +45,9 @@ from distribution_manager.core.shard.membership_changes import Membership, Recor
 from distribution_manager.core.shard.read_index import ReadIndex
 from distribution_manager.core.shard.replication_and_commit import Replication
 from distribution_manager.core.shard.takeover import Takeover
+from distribution_manager.core.sharding import send_routing
 from distribution_manager.core.sharding.autoscaler import ShardAutoscaler
+from distribution_manager.core.sharding.retry_lookup import recall_send
 from shadow_nodes.core.delegated_commits import DelegatedCommits
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.machine.backlog.stored_content import StoredContent
@@ -538,6 +540,11 @@ class WatchedLeader(leader_module.Leader):
             world = Watch.current.world
             waited = {node.name: node.waited[self.shard] for node in world.node_list if self.shard in node.waited}
             world.network.hold_ups += unwitnessed_pauses(takeover.fenced, waited)
+            answers = takeover.fenced.values()
+            last = max(one.last for one in answers)
+            witnesses = sum(one.last == last and one.leeway_ms is not None for one in answers)
+            if last.seq and 2 * sum(one.leeway_ms is None for one in answers) >= len(answers):
+                world.history.after_restarts.append((world.loop.now_us, queue_id_of(self.shard), witnesses))
             if world.network.slow:  # a clock is read only as exactly as its link's round trip allows
                 blur_ms = min((most - least for least, most in takeover.time._witnesses()), default=0)
                 trip_us = 2 * max(world.network.slow.values()) * _longest_latency_us(world)
@@ -581,6 +588,15 @@ class WatchedOwnership(manager_module.Ownership):
         return super()._take(takeover, cause)
 
 
+def watched_recall(router: Any, home: str, *others: Any, missing: Callable[[int], None], **named: Any) -> None:
+    def looked_up(attempt: int) -> None:
+        if Watch.current is not None:
+            Watch.current.world.verdicts.looked_up(router._env.me, home)
+        missing(attempt)
+
+    recall_send(router, home, *others, missing=looked_up, **named)
+
+
 class WatchedAutoscaler(ShardAutoscaler):
     def _write(self, before: QueueMetadata, after: QueueMetadata, records: list[Put]) -> None:
         if Watch.current is not None and after.layout_number > before.layout_number:
@@ -593,6 +609,7 @@ def watching(watch: Watch) -> Iterator[None]:
     places: list[tuple[Any, str, Any]] = [
         (manager_module, "ShardAutoscaler", WatchedAutoscaler),
         (manager_module, "Ownership", WatchedOwnership),
+        (send_routing, "recall_send", watched_recall),
         (node_module, "Replica", WatchedReplica),
         (node_module, "DelegatedCommits", WatchedDelegatedCommits),
         (replica_module, "Machine", WatchedMachine),

@@ -74,7 +74,8 @@ class PatientTakeovers:
         if owner is None or not owner.alive or (leader := owner.core.ownership.leader(shard)) is None:
             return
         world.coverage.reach("an asynchronous queue is taken from a running owner")
-        if cause == Failure.SLOW or self._had_quorum(shard, owner.name, leader.record.replicas):
+        sets = leader.replication.voters.sets  # while the set changes, a commit needs a quorum of both
+        if cause == Failure.SLOW or all(self._had_quorum(shard, owner.name, one) for one in sets):
             text = f"{owner.name} had a quorum when {env.me.manager} began at {world.loop.now_us / SECOND} s ({cause})"
             self._hasty[shard, env.me.manager] = owner.name, text
 

@@ -23,6 +23,19 @@ def shard_lost_ms(history: History, since_us: int, until_us: int) -> int:
     return lost_us // MS
 
 
+def stepped_ms(history: History, queue: str, since_us: int, until_us: int) -> tuple[int, int]:
+    """How much earlier and later a period may end, because restarted replicas took a step of the clocks for downtime.
+
+    It may end early only if no up-to-date replica has kept counting (P2).
+    """
+    early_ms = late_ms = 0
+    for taken_us, taken, witnesses in history.after_restarts:
+        if taken == queue and taken_us <= until_us:
+            step_ms = sum(set_ms for at_us, set_ms in history.clock_steps if since_us <= at_us <= taken_us)
+            early_ms, late_ms = max(early_ms, 0 if witnesses else step_ms), max(late_ms, -step_ms)
+    return early_ms, late_ms
+
+
 def receipts(history: History) -> Iterator[tuple[Op, GotMessage]]:
     for op in history.ops:
         if op.kind == "receive" and op.status == "ok":

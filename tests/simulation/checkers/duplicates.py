@@ -4,7 +4,15 @@ from __future__ import annotations
 
 from itertools import pairwise
 
-from tests.simulation.checkers.common import cleared, end_us, lost_receives, may_have_happened, receipts, shard_lost_ms
+from tests.simulation.checkers.common import (
+    cleared,
+    end_us,
+    lost_receives,
+    may_have_happened,
+    receipts,
+    shard_lost_ms,
+    stepped_ms,
+)
 from tests.simulation.history import GotMessage, History, MessageId, Op
 
 MS = 1_000
@@ -51,7 +59,8 @@ def _check_answers(history: History) -> list[tuple[str, str]]:
                 assert other.completed_us is not None
                 assert op.completed_us is not None
                 if message_id == other_id:
-                    lost_us = shard_lost_ms(history, op.completed_us, other.completed_us) * MS
+                    _, late_ms = stepped_ms(history, queue, op.invoked_us, other.completed_us)
+                    lost_us = (shard_lost_ms(history, op.completed_us, other.completed_us) + late_ms) * MS
                     if other.invoked_us - op.completed_us > oldest_us + lost_us and _made(op, message_id):
                         found.append(("deduplication", f"{dedup}: op {other.number} was given a message too old"))
                 elif (

@@ -7,7 +7,7 @@ A client never held the message if another client had a later delivery by then.
 
 from __future__ import annotations
 
-from tests.simulation.checkers.common import NEVER_US, may_have_happened, receipts
+from tests.simulation.checkers.common import NEVER_US, may_have_happened, receipts, stepped_ms
 from tests.simulation.history import GotMessage, History, Op
 
 MS = 1_000
@@ -42,10 +42,11 @@ def check_holders(history: History) -> list[tuple[str, str]]:
                 if again.delivery == got.delivery and op.attempt and other.attempt == op.attempt:
                     continue
                 assert other.completed_us is not None
+                early_ms, _ = stepped_ms(history, queue, op.invoked_us, other.completed_us)
                 if again.delivery == got.delivery:
                     text = f"{got.body} (key {key}): delivery {got.delivery} in ops {op.number} and {other.number}"
                     found.append(("holders", text))
-                elif other.completed_us < until_us:
+                elif other.completed_us < until_us - early_ms * MS:
                     text = f"{got.body} (key {key}): for {op.visible_ms} ms in {op.number}, again in {other.number}"
                     found.append(("holders", text))
                 elif op.visible_ms and not op.attempt and _is_late(op, other, history.skew_ms):
