@@ -144,9 +144,13 @@ class Ownership:
             return None
         failure = (latest and latest != env.me and failure_of(env, shard, record, latest)) or Failure.GONE
         replaces_one = is_others or had_successor or (ours and shard in self._given_up)
-        if replaces_one and can_be_claimed(env, record) and env.registered:
+        # A lock would depose a successor that etcd does not name yet. Replicas refuse a claim if there is one.
+        spares_successor = may_have_successor(env, record) and may_lose_sends(env, shard)
+        may_claim = env.registered or (spares_successor and env.links.has_just_started(env.now.monotonic_ms))
+        if (replaces_one or spares_successor) and can_be_claimed(env, record) and may_claim:
             claim = max(record.epoch, self._given_up.get(shard, 0)), successors(env, record).index(env.me.manager)
-            return self._take(Takeover(env, shard, record, revision, granted=False, claim=claim), failure.value)
+            cause = failure.value if replaces_one else change_reasons.RESTARTED
+            return self._take(Takeover(env, shard, record, revision, granted=False, claim=claim), cause)
         granted = self._granted.pop(shard, None) == record.token and holder == env.me
         is_new = granted or (holder == env.me and record.epoch == 1 and not replaces_one)  # another has created it
         cause = change_reasons.CREATED if is_new else change_reasons.RESTARTED if ours else failure.value

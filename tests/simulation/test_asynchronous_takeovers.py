@@ -12,7 +12,8 @@ from distribution_manager.core.failover import evidence
 from tests.cluster.loop import MS, SECOND
 from tests.simulation.gray.matrix import Gray, between, places
 from tests.simulation.gray.world import ASYNCHRONOUS, FAR, GrayWorld
-from tests.simulation.outages.script import BEGIN_US, Script, fault
+from tests.simulation.outages.script import BEGIN_US, LocalClient, Script, fault
+from tests.simulation.plan import Fault
 
 OVERSEAS = {one: {other: 100 if one == other else 75 * MS for other in "abc"} for one in "abc"}
 
@@ -121,3 +122,16 @@ def test_small_answers_do_not_keep_an_owner_whose_work_stalls(seed):
     world = GrayWorld(limit, body_bytes=2_000, seed=seed, held_s=7, think_us=400 * MS, **ASYNCHRONOUS | FAR)
     assert world.run().violations == []
     assert world.history.takeovers[0].manager == "mb"
+
+
+@pytest.mark.parametrize("seed", [1, 3, 4])
+def test_a_restarted_owner_does_not_depose_its_successor(seed):
+    class ClientsEverywhere(Script):
+        def _start_clients(self, kind):
+            for number, region in enumerate("aabc"):
+                LocalClient(self, f"c{number}", region, "s0").start()
+
+    restart = Fault(BEGIN_US, "owner_restart", 0, seed, ("a",))
+    world = ClientsEverywhere(restart, think_us=60 * MS, etcd_us=40 * MS, seed=seed, **ASYNCHRONOUS)
+    assert len(world.history.takeovers) == 1
+    assert world.longest_call_s() < 1
