@@ -41,9 +41,16 @@ class Drainer(Client):
         if not self._stopped:
             if self.held:
                 name, queue, _, _ = self.held[0]
-                self.delete(name, queue, [(key, delivery) for _, _, key, delivery in self.held], self._think)
+                self.delete(name, queue, [(key, delivery) for _, _, key, delivery in self.held], self._deleted)
             else:
                 self._probe()
+
+    def _deleted(self) -> None:
+        """A backlog that outlasts the cluster's recovery is read without pauses."""
+        if self.world.loop.now_us < self._live_us:
+            self._think()
+        else:
+            self.world.loop.later(1, self._next)
 
     def _probe(self) -> None:
         if (self.random.random() < 0.03 and self.world.loop.now_us < self._live_us) or self._tries_again():
