@@ -40,7 +40,7 @@ QUICK_SEEDS = {
     **dict.fromkeys(("tasks", "outages", "shards", "async", "repairs", "files"), 1),
 }
 """How many of them ``make test`` runs."""
-QUICK_REGRESSIONS, SHORT_REGRESSIONS = 3, 17
+QUICK_REGRESSIONS, SHORT_REGRESSIONS = 3, 25
 """``make test`` and CI run the newest seeds of seeds.txt. Changes of the plan make other runs of older ones."""
 ROOT = Path(__file__).parents[2]
 

@@ -33,7 +33,7 @@ def health_of(env: Environment, shard: ShardKey, record: ShardRecord, process: M
         return Health(0, suspected, gone)
     impaired = links.report_of(process).impaired
     delays_ms = (
-        DOWN_MS if _has_no_vote(env, shard, one) else impaired[one.node].delay_ms if one.node in impaired else 0
+        DOWN_MS if has_no_vote(env, shard, one) else impaired[one.node].delay_ms if one.node in impaired else 0
         for one in record.replicas
     )
     heard = sum(node not in impaired or impaired[node].cause != SILENT for node in record.nodes)
@@ -45,7 +45,7 @@ def candidacy(env: Environment, shard: ShardKey, record: ShardRecord, owner: Man
     links, now_ms = env.links, env.now.monotonic_ms
     proven_ms = quorum_delay_ms(
         links.node_probes[one.node].peak_ms
-        if _is_measured(env, one.node) and not _has_no_vote(env, shard, one)
+        if _is_measured(env, one.node) and not has_no_vote(env, shard, one)
         else DOWN_MS
         for one in record.replicas
     )
@@ -101,7 +101,7 @@ def _is_measured(env: Environment, node: str) -> bool:
     return env.linked(node) and probe.is_proven and not is_silent and probe.distance_ms < DOWN_MS
 
 
-def _has_no_vote(env: Environment, shard: ShardKey, replica: ReplicaId) -> bool:
+def has_no_vote(env: Environment, shard: ShardKey, replica: ReplicaId) -> bool:
     link = env.links.nodes.get(replica.node)
     if link is None:
         return replica.node not in env.directory.nodes

@@ -25,6 +25,7 @@ from distribution_manager.core.events import (
     ReplicaUnusable,
     Serving,
 )
+from distribution_manager.core.failover.evidence import has_no_vote
 from distribution_manager.core.failover.succession import holder_of
 from distribution_manager.core.limits import (
     CLOCK_DOUBT_TIMEOUT_MS,
@@ -444,7 +445,8 @@ class Leader:
         """
         if not self._clock_doubts:
             return
-        others = [item.node for item in self.record.replicas if item.node not in self._clock_doubts]
+        voters = (item.node for item in self.record.replicas if not has_no_vote(self._env, self.shard, item))
+        others = [node for node in voters if node not in self._clock_doubts]
         if sum(map(self._env.linked, others)) < quorum(len(self.record.replicas)):
             until_ms = self._began_ms + CLOCK_DOUBT_TIMEOUT_MS
             if self._env.now.monotonic_ms >= until_ms:
