@@ -121,17 +121,38 @@ def test_small_answers_do_not_keep_an_owner_whose_work_stalls(seed):
     limit = Gray("mtu", between(places("a"), places("bc")), amount=1_400)
     world = GrayWorld(limit, body_bytes=2_000, seed=seed, held_s=7, think_us=400 * MS, **ASYNCHRONOUS | FAR)
     assert world.run().violations == []
-    assert world.history.takeovers[0].manager == "mb"
+    assert world.history.takeovers[0].at_us - world.began_us < 4 * SECOND
+
+
+class ClientsEverywhere(Script):
+    def _start_clients(self, kind):
+        for number, region in enumerate("aabc"):
+            LocalClient(self, f"c{number}", region, "s0").start()
 
 
 @pytest.mark.parametrize("seed", [1, 3, 4])
 def test_a_restarted_owner_does_not_depose_its_successor(seed):
-    class ClientsEverywhere(Script):
-        def _start_clients(self, kind):
-            for number, region in enumerate("aabc"):
-                LocalClient(self, f"c{number}", region, "s0").start()
-
     restart = Fault(BEGIN_US, "owner_restart", 0, seed, ("a",))
     world = ClientsEverywhere(restart, think_us=60 * MS, etcd_us=40 * MS, seed=seed, **ASYNCHRONOUS)
     assert len(world.history.takeovers) == 1
     assert world.longest_call_s() < 1
+
+
+def test_a_successor_without_etcd_stays_although_a_restarted_node_has_forgotten_its_name():
+    class Reboot(ClientsEverywhere):
+        def _start_clients(self, kind):
+            super()._start_clients(kind)
+            self.loop.later(BEGIN_US - 50 * MS, self._cut_successors)
+            self.loop.later(BEGIN_US, self._restart, self.managers["ma"], 3_500)
+            self.loop.later(BEGIN_US + 2_900 * MS, self._restart, self.nodes["na"], 550)
+
+        def _cut_successors(self):
+            for manager in ("mb", "mc"):
+                self.faults._lasting(7 * SECOND, self.faults._cut_from_etcd(manager))
+
+        def _restart(self, process, after_ms):
+            process.crash()
+            self.faults._lasting(after_ms * MS, self.faults._restart(process))
+
+    world = Reboot(think_us=60 * MS, etcd_us=40 * MS, load_us=9 * SECOND, **ASYNCHRONOUS)
+    assert [one.manager for one in world.history.takeovers] == ["mb"]

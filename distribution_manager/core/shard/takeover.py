@@ -40,7 +40,7 @@ from distribution_manager.core.cluster.records import (
 from distribution_manager.core.cluster.transactions import ABSENT, Compare, KeyValue, Outcome, Put, Transaction
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import RecordRestored, TombstoneMet
-from distribution_manager.core.failover.evidence import health_of
+from distribution_manager.core.failover.evidence import health_of, may_lose_sends
 from distribution_manager.core.failover.succession import has_failed, holder_of, may_be_taken_in_doubt, stands_aside
 from distribution_manager.core.limits import OUTBID_WITHOUT_QUORUM_MS, SUCCESSOR_STAGGER_MS, TAKEOVER_RETRY_MS
 from distribution_manager.core.queue_config.shard_layout import is_asynchronous
@@ -145,12 +145,13 @@ class Takeover:
             self.on_fenced(node, message)
         elif isinstance(message, Log):
             self.on_log(node, message)
+        elif isinstance(message, Stale) and self._may_hide_owner(message):
+            self._epoch_floor = max(self._epoch_floor, message.promised.epoch)
+            self._count_refusal(node)
         elif isinstance(message, Stale):
             self.on_stale(message)
         elif isinstance(message, Unsettled) and self.predecessor is not None and message.token == self.record.token:
-            self._unsettled.add(node)
-            if len(self.record.replicas) - len(self._unsettled) < quorum(len(self.record.replicas)):
-                self._lock_instead()
+            self._count_refusal(node)
 
     # --- claim -----------------------------------------------------------------------------------------------------
 
@@ -161,6 +162,16 @@ class Takeover:
             self.record, epoch=replaces + 1 + self._place, attempt=self._env.random_bits(), owner=self._env.me
         )
         self._begin_fence()
+
+    def _count_refusal(self, node: str) -> None:
+        self._unsettled.add(node)
+        if len(self.record.replicas) - len(self._unsettled) < quorum(len(self.record.replicas)):
+            self._lock_instead()
+
+    def _may_hide_owner(self, message: Stale) -> bool:
+        """A restarted replica has forgotten its owner's name. Others may know it, and a lock could lose sends."""
+        is_claim = self.predecessor is not None and self.step is Step.FENCE and message.token == self.record.token
+        return is_claim and message.holder is None and may_lose_sends(self._env, self.shard)
 
     def _claim_refused(self, message: Stale) -> None:
         """Another owner has come after the one that we replace. If that has failed too, we replace that one."""
