@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.simulation.checkers import verdict
+from tests.simulation.checkers.common import stepped_ms
 from tests.simulation.history import GotMessage
 from tests.simulation.story import D, F, S, Story
 
@@ -115,6 +116,13 @@ def test_a_step_of_the_clocks_ends_a_hold_only_if_its_replicas_have_restarted(st
     story.receive(S, ("a", 1, 1, 2), at=(1_500, 1_510))
     story.delete(S, 1, 2)
     assert story.found() == found
+
+
+@pytest.mark.parametrize(("step", "late_ms"), [((15, -600), 600), ((15, 600), 0), ((5, -600), 0), ((25, -600), 0)])
+def test_a_period_lasts_longer_only_by_a_step_back_between_its_start_and_the_takeover(step, late_ms):
+    history = Story(clock_steps=[step], after_restarts=[(20, F, 1)]).history
+    assert stepped_ms(history, F, 10, 30) == (0, late_ms)
+    assert stepped_ms(history, F, 10, 19) == stepped_ms(history, S, 10, 30) == (0, 0)
 
 
 def test_one_holder_after_the_other() -> None:

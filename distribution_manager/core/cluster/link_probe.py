@@ -8,7 +8,8 @@ Invariants:
   small packets will do: see ``greeted``.
 - A silent link is *down* only if no connection that may carry work has answered for SILENCE_BOUND_MS. A new connection
   carries commits before its proof ends, and an owner whose links are down loses its asynchronous queues (P10).
-- A connection is *on trial*, and carries no work, after a failed proof or a stall with large work. A reset is neither.
+- A connection is *on trial*, and carries no work, after a failed proof or a stall with large work. Resets fail a
+  proof only after RESETS_EXCUSED_MS.
 """
 
 from __future__ import annotations
