@@ -548,6 +548,10 @@ class Leader:
         self._read_index.begin(number)
         self._env.wake(self.shard, self._env.now.monotonic_ms + RESULT_BOUND_MS)
 
+    def repeat_read_index(self) -> None:
+        """A link is new, and has not carried the present round. It may break again before that is overdue."""
+        self._read_index.chase(0)
+
     def confirmed_read_index(self, number: int, node: str) -> None:
         """A node has confirmed our token in this round."""
         confirmed = self._read_index.vote(number, node, self.replication)

@@ -155,6 +155,8 @@ class ShardOwner:
             for node, number in events.links_down.items():
                 if number > read:
                     state.link_down(node)
+            if any(events.links_up.get(node, 0) > read for node in state.replication.followers):
+                state.repeat_read_index()
             if events.version > read:
                 state.configure()
         for node, number in events.links_up.items():
