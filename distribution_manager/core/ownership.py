@@ -23,6 +23,7 @@ from distribution_manager.core.failover.succession import (
     has_failed,
     may_be_taken_in_doubt,
     may_have_successor,
+    must_be_claimed,
     running_managers,
     stands_aside,
     successors,
@@ -44,7 +45,6 @@ from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard.owner import ShardOwner
 from distribution_manager.core.shard.takeover import Takeover
 from distribution_manager.core.shard_scan import ShardScan
-from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Token
 
@@ -144,17 +144,28 @@ class Ownership:
             return None
         failure = (latest and latest != env.me and failure_of(env, shard, record, latest)) or Failure.GONE
         replaces_one = is_others or had_successor or (ours and shard in self._given_up)
-        # A lock would depose a successor that etcd does not name yet. Replicas refuse a claim if there is one.
-        spares_successor = may_have_successor(env, record) and may_lose_sends(env, shard)
-        may_claim = env.registered or (spares_successor and env.links.has_just_started(env.now.monotonic_ms))
-        if (replaces_one or spares_successor) and can_be_claimed(env, record) and may_claim:
-            claim = max(record.epoch, self._given_up.get(shard, 0)), successors(env, record).index(env.me.manager)
-            cause = failure.value if replaces_one else change_reasons.RESTARTED
-            return self._take(Takeover(env, shard, record, revision, granted=False, claim=claim), cause)
         granted = self._granted.pop(shard, None) == record.token and holder == env.me
+        must_claim = must_be_claimed(env, shard, record) and not granted
+        if must_claim and (not env.registered or self._awaits_word_of_successor(record)):
+            return None
+        if replaces_one and can_be_claimed(env, record) and env.registered:
+            takeover = Takeover(env, shard, record, revision, granted=False, claim=self._claim(shard, record))
+            return self._take(takeover, failure.value)
         is_new = granted or (holder == env.me and record.epoch == 1 and not replaces_one)  # another has created it
         cause = change_reasons.CREATED if is_new else change_reasons.RESTARTED if ours else failure.value
-        return self._take(Takeover(env, shard, record, revision, granted=granted), cause)
+        claim = self._claim(shard, record) if must_claim else None
+        return self._take(Takeover(env, shard, record, revision, granted=granted, claim=claim), cause)
+
+    def _claim(self, shard: ShardKey, record: ShardRecord) -> tuple[int, int]:
+        """The epoch that a claim replaces, and this manager's place among the successors."""
+        env = self._env
+        return max(record.epoch, self._given_up.get(shard, 0)), successors(env, record).index(env.me.manager)
+
+    def _awaits_word_of_successor(self, record: ShardRecord) -> bool:
+        """Whether this process has just restarted, and has not heard if a successor serves (owner_search.py)."""
+        env = self._env
+        others = env.directory.managers.keys() - {env.me.manager} if may_have_successor(env, record) else ()
+        return any(env.links.expects_answer(manager, env.now.monotonic_ms) for manager in others)
 
     def _follows_hint(self, shard: ShardKey, record: ShardRecord) -> bool:
         """Whether another manager has told us of a later owner than the record's.
@@ -176,10 +187,14 @@ class Ownership:
 
         ``unless_registered``: see Takeover.
         """
-        directory = self._env.directory
-        known = directory.shards.get(shard)
-        if known is not None and directory.metadata(shard) is not None and shard not in self.owners:
-            self._take(Takeover(self._env, shard, *known, granted=False, unless_registered=unless_registered), cause)
+        env, known = self._env, self._env.directory.shards.get(shard)
+        if known is None or env.directory.metadata(shard) is None or shard in self.owners:
+            return
+        claim = self._claim(shard, known[0]) if unless_registered and must_be_claimed(env, shard, known[0]) else None
+        if claim is None or env.registered:
+            self._take(
+                Takeover(env, shard, *known, granted=False, unless_registered=unless_registered, claim=claim), cause
+            )
 
     def disowned(self, shard: ShardKey, process: ManagerProcess) -> None:
         """The process says that it does not serve the shard. If its lease has ended, it cannot get the lock either."""
@@ -199,14 +214,13 @@ class Ownership:
         dropped.
 
         Neither holds for an asynchronous queue, which may lose messages by a needless takeover. While its owner has a
-        quorum, a node relays the requests.
+        quorum, a third manager relays the requests, or from cluster version 4 a node.
         """
         env = self._env
         known, (epoch, holder) = env.directory.shards.get(shard), env.directory.epoch_and_owner(shard)
         if known is None or holder is None or holder.manager == env.me.manager or env.links.reachable(holder):
             return
-        must_stay = may_lose_sends(env, shard) and env.version >= versions.PROBES
-        if must_stay or not env.links.hears_quorum(known[0], env.me, env.now.monotonic_ms):
+        if may_lose_sends(env, shard) or not env.links.hears_quorum(known[0], env.me, env.now.monotonic_ms):
             return
         is_unconfirmed = epoch > known[0].epoch and not has_detour(env, holder)
         if is_unconfirmed and env.registered and may_be_taken_in_doubt(env, shard, known[0]):
@@ -297,16 +311,13 @@ class Ownership:
     def _leaves_alone(self, shard: ShardKey, record: ShardRecord) -> bool:
         """Whether the shard's manager has a quorum, perhaps after a restart, or a takeover would only join many others.
 
-        Or this process has just started: it lacks its first links, or has not heard whether a successor of its former
-        process serves already (owner_search.py).
+        Or this process has just started, and knows too little.
         """
         env = self._env
         if any(env.links.expects(replica.node, env.now.monotonic_ms) for replica in record.replicas):
             return True
-        if may_have_successor(env, record):
-            others = env.directory.managers.keys() - {env.me.manager}
-            if any(env.links.expects_answer(manager, env.now.monotonic_ms) for manager in others):
-                return True
+        if self._awaits_word_of_successor(record):
+            return True
         link = None if record.owner is None else env.links.managers.get(record.owner.manager)
         if link is not None and health_of(env, shard, record, link.process).has_quorum:
             return True

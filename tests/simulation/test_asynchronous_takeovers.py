@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from contextlib import nullcontext
 from math import inf
+from unittest.mock import patch
 
 import pytest
 
 from distribution_manager.core.cluster.failure_detector import NodeLink
+from distribution_manager.core.environment import Environment
 from distribution_manager.core.failover import evidence
 from tests.cluster.loop import MS, SECOND
 from tests.simulation.gray.matrix import Gray, between, places
@@ -98,6 +100,13 @@ def test_further_resets_during_the_proof_move_nothing(resets):
     assert BrokenLinks(*cuts, latency_us=OVERSEAS).history.takeovers == []
 
 
+def test_an_owner_serves_between_regular_resets():
+    cuts = [("ma", node, at_ms, at_ms + 1, True) for node in ("nb", "nc") for at_ms in range(0, 8_000, 560)]
+    world = BrokenLinks(*cuts, latency_us=OVERSEAS)
+    assert world.history.takeovers == []
+    assert world.longest_call_s() < 3
+
+
 def test_a_dead_owner_is_replaced_although_the_candidates_keep_reconnecting():
     class Flapping(GrayWorld):
         def _start_clients(self, kind):
@@ -125,8 +134,10 @@ def test_small_answers_do_not_keep_an_owner_whose_work_stalls(seed):
 
 
 class ClientsEverywhere(Script):
+    clients_in = "aabc"
+
     def _start_clients(self, kind):
-        for number, region in enumerate("aabc"):
+        for number, region in enumerate(self.clients_in):
             LocalClient(self, f"c{number}", region, "s0").start()
 
 
@@ -138,21 +149,86 @@ def test_a_restarted_owner_does_not_depose_its_successor(seed):
     assert world.longest_call_s() < 1
 
 
-def test_a_successor_without_etcd_stays_although_a_restarted_node_has_forgotten_its_name():
-    class Reboot(ClientsEverywhere):
-        def _start_clients(self, kind):
-            super()._start_clients(kind)
-            self.loop.later(BEGIN_US - 50 * MS, self._cut_successors)
-            self.loop.later(BEGIN_US, self._restart, self.managers["ma"], 3_500)
-            self.loop.later(BEGIN_US + 2_900 * MS, self._restart, self.nodes["na"], 550)
+class UnrecordedSuccessor(ClientsEverywhere):
+    """mb replaces ma, and cannot tell etcd. Each step has a time and a duration in ms, a method, and its arguments."""
 
-        def _cut_successors(self):
-            for manager in ("mb", "mc"):
-                self.faults._lasting(7 * SECOND, self.faults._cut_from_etcd(manager))
+    def __init__(self, *steps):
+        self._steps = (-50, 7_000, "lose_etcd", "mb"), (-50, 7_000, "lose_etcd", "mc"), *steps
+        super().__init__(think_us=60 * MS, load_us=9 * SECOND, **ASYNCHRONOUS)
 
-        def _restart(self, process, after_ms):
-            process.crash()
-            self.faults._lasting(after_ms * MS, self.faults._restart(process))
+    def _start_clients(self, kind):
+        super()._start_clients(kind)
+        for at_ms, *step in self._steps:
+            self.loop.later(BEGIN_US + at_ms * MS, self._begin, *step)
 
-    world = Reboot(think_us=60 * MS, etcd_us=40 * MS, load_us=9 * SECOND, **ASYNCHRONOUS)
+    def _begin(self, lasts_ms, method, *arguments):
+        self.faults._lasting(lasts_ms * MS, getattr(self, method)(*arguments))
+        self.faults._note(self.managers, set(self.faults._undo_by_number))
+
+    def lose_etcd(self, manager):
+        return self.faults._cut_from_etcd(manager)
+
+    def restart(self, name):
+        self.processes[name].crash()
+        return self.faults._restart(self.processes[name])
+
+    def freeze(self, name):
+        self.processes[name].pause()
+        return self.processes[name].resume
+
+    def cut(self, name, others):
+        return self.faults._cut(list(between([name], others.split())))
+
+    def delay_lease(self, manager):
+        """The manager reads etcd and could write a lock, but its registration is late."""
+        registered = Environment.registered.fget
+        late = patch.object(
+            Environment, "registered", property(lambda env: env.me.manager != manager and registered(env))
+        )
+        late.start()
+        return late.stop
+
+
+RETURNS = 0, 3_500, "restart", "ma"
+HEARS_NO_MANAGER = 0, 7_000, "cut", "ma", "mb mc"
+
+
+def nodes_forget(at_ms):
+    return [(at_ms, 50, "restart", "na"), (at_ms, 50, "restart", "nc"), (at_ms, 1_000, "freeze", "mb")]
+
+
+RETURNS_OF_AN_OWNER = {
+    "with its node": [RETURNS, (2_900, 550, "restart", "na")],
+    "to a node that has not heard of the successor": [
+        RETURNS,
+        (-10, 5_000, "cut", "mb", "na"),
+        (3_400, 600, "freeze", "mb"),
+    ],
+    "to nodes that forgot": [RETURNS, HEARS_NO_MANAGER, (0, 7_000, "cut", "ma", "nb"), *nodes_forget(4_300)],
+    "from a partition to nodes that forgot": [
+        HEARS_NO_MANAGER,
+        (0, 7_000, "cut", "ma", "nb"),
+        (0, 3_900, "cut", "ma", "na nc"),
+        *nodes_forget(3_900),
+    ],
+}
+
+
+@pytest.mark.parametrize("how", RETURNS_OF_AN_OWNER)
+def test_a_successor_without_etcd_stays_when_the_former_owner_returns(how):
+    assert [one.manager for one in UnrecordedSuccessor(*RETURNS_OF_AN_OWNER[how]).history.takeovers] == ["mb"]
+
+
+def test_a_successor_without_etcd_stays_when_the_former_owner_returns_without_a_lease():
+    class NoClientsThere(UnrecordedSuccessor):
+        clients_in = "bc"
+
+    world = NoClientsThere(RETURNS, HEARS_NO_MANAGER, (0, 6_500, "delay_lease", "ma"))
     assert [one.manager for one in world.history.takeovers] == ["mb"]
+
+
+def test_a_dead_successor_is_replaced_although_no_node_remembers_its_name():
+    restarts = [(3_000, 50, "restart", node) for node in ("na", "nb", "nc")]
+    world = UnrecordedSuccessor(RETURNS, (2_900, 6_000, "restart", "mb"), (1_000, 7_900, "restart", "mc"), *restarts)
+    assert [one.manager for one in world.history.takeovers] == ["mb", "ma"]
+    assert world.history.takeovers[1].at_us - world.history.faults[0].began_us < 7 * SECOND

@@ -27,6 +27,11 @@ def may_be_taken_in_doubt(env: Environment, shard: ShardKey, record: ShardRecord
     return can_be_claimed(env, record) and not may_lose_sends(env, shard)
 
 
+def must_be_claimed(env: Environment, shard: ShardKey, record: ShardRecord) -> bool:
+    """Whether a lock could lose sends, by deposing a successor that etcd does not name yet. A claim spares it."""
+    return record.owner is not None and can_be_claimed(env, record) and may_lose_sends(env, shard)
+
+
 def may_have_successor(env: Environment, record: ShardRecord) -> bool:
     """Whether the record names this manager as it was before its restart, and another may have claimed the shard."""
     owner = record.owner

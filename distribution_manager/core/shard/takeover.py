@@ -48,7 +48,7 @@ from distribution_manager.core.shard.log_fetch import FETCH_ENTRIES_MAX, LogFetc
 from distribution_manager.core.shard.logged_members import as_logged, corrected, members_of
 from distribution_manager.core.shard.shard_time import ShardTime
 from shadowq.protocol.commands import ReplicaSet, ShardKey
-from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS
+from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS, SILENCE_BOUND_MS
 from shadowq.protocol.node_messages import (
     LOG_START,
     Claim,
@@ -126,6 +126,8 @@ class Takeover:
         self._replaces, self._place = claim or (0, 0)
         self._unsettled: set[str] = set()
         """The replicas that have refused the claim."""
+        self._nameless_since_ms: dict[str, int] = {}
+        """When each replica first refused the claim without naming its owner."""
         self._rival: ManagerProcess | None = None
         """The manager that has outbid our present lock at a replica; when; and how many locks were outbid."""
         self._outbid_ms = 0
@@ -146,8 +148,7 @@ class Takeover:
         elif isinstance(message, Log):
             self.on_log(node, message)
         elif isinstance(message, Stale) and self._may_hide_owner(message):
-            self._epoch_floor = max(self._epoch_floor, message.promised.epoch)
-            self._count_refusal(node)
+            self._await_name(node, message)
         elif isinstance(message, Stale):
             self.on_stale(message)
         elif isinstance(message, Unsettled) and self.predecessor is not None and message.token == self.record.token:
@@ -172,6 +173,15 @@ class Takeover:
         """A restarted replica has forgotten its owner's name. Others may know it, and a lock could lose sends."""
         is_claim = self.predecessor is not None and self.step is Step.FENCE and message.token == self.record.token
         return is_claim and message.holder is None and may_lose_sends(self._env, self.shard)
+
+    def _await_name(self, node: str, message: Stale) -> None:
+        """An owner names itself to every replica that it reaches. So ``retry`` asks again, and the refusal counts only
+        when these replicas have been without the owner for as long as P10 promises."""
+        now_ms = self._env.now.monotonic_ms
+        self._epoch_floor = max(self._epoch_floor, message.promised.epoch)
+        self._nameless_since_ms.setdefault(node, now_ms)
+        if now_ms - max(self._nameless_since_ms.values()) >= SILENCE_BOUND_MS:
+            self._count_refusal(node)
 
     def _claim_refused(self, message: Stale) -> None:
         """Another owner has come after the one that we replace. If that has failed too, we replace that one."""

@@ -15,8 +15,7 @@ from distribution_manager.core.cluster.records import ReplicaId
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.failover.decision import Failure
 from distribution_manager.core.queue_config.shard_layout import is_asynchronous
-from distribution_manager.core.shard.change_reasons import HANDOFF, NO_ETCD
-from shadowq.protocol import versions
+from distribution_manager.core.shard.change_reasons import HANDOFF
 from shadowq.protocol.node_messages import Echo, Pong
 from tests.cluster.loop import MS, SECOND
 from tests.cluster.manager import Manager
@@ -71,8 +70,6 @@ class PatientTakeovers:
         self._hasty.pop((shard, env.me.manager), None)
         if cause == HANDOFF or queue is None or not is_asynchronous(queue):
             return
-        if cause == NO_ETCD and env.version < versions.PROBES:
-            return  # nodes relay nothing yet, so this is the only way to serve the other regions
         owner = world.managers.get(world.owners.newest_of(shard))
         if owner is None or not owner.alive or (leader := owner.core.ownership.leader(shard)) is None:
             return
