@@ -96,9 +96,10 @@ async def test_a_restarted_node_is_reached_soon(
 async def test_a_stable_link_is_dialled_again_quickly_and_then_slowly(links, node, journal, monkeypatch):
     asked, pauses = [], dialling.pauses
     monkeypatch.setattr(dialling, "pauses", lambda backoff: (asked.append(one) or 0.001 for one in pauses(backoff)))
-    monkeypatch.setattr(dialling, "STABLE_AFTER_S", -1)  # The loop counts milliseconds, so a link can last 0 s.
+    monkeypatch.setattr(dialling, "STABLE_AFTER_S", 0)
     links.set_targets({"n1": node.address})
     await until(lambda: journal.count("up") == 1)
+    await asyncio.sleep(0.005)  # The loop's clock counts milliseconds, and the link must last longer than 0.
     await node.stop()
     await until(lambda: len(asked) > 2 * QUICK_REDIALS)
     assert max(asked[:QUICK_REDIALS]) <= 0.1 < BACKOFF_MAX_S / 2 <= asked[-1]
