@@ -47,4 +47,5 @@ async def refusing_gateway(status: int) -> AsyncIterator[str]:
         try:
             yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
         finally:
+            server.close()
             await tasks.cancel()
