@@ -48,7 +48,7 @@ class RecordRestored(msgspec.Struct, frozen=True):
 
 
 class TombstoneMet(msgspec.Struct, frozen=True):
-    """A takeover still waits for a quorum of a replica set that a member has left."""
+    """A takeover still waits for a quorum of a replica set that a member has left, or may have left."""
 
     shard: ShardKey
 

@@ -23,7 +23,7 @@ from distribution_manager.core.failover.succession import (
     has_failed,
     may_be_taken_in_doubt,
     may_have_successor,
-    must_be_claimed,
+    must_spare_successor,
     running_managers,
     stands_aside,
     successors,
@@ -43,6 +43,7 @@ from distribution_manager.core.routing.request import Request
 from distribution_manager.core.shard import change_reasons
 from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard.owner import ShardOwner
+from distribution_manager.core.shard.successor_check import SuccessorCheck
 from distribution_manager.core.shard.takeover import Takeover
 from distribution_manager.core.shard_scan import ShardScan
 from shadowq.protocol.commands import ShardKey
@@ -145,27 +146,24 @@ class Ownership:
         failure = (latest and latest != env.me and failure_of(env, shard, record, latest)) or Failure.GONE
         replaces_one = is_others or had_successor or (ours and shard in self._given_up)
         granted = self._granted.pop(shard, None) == record.token and holder == env.me
-        must_claim = must_be_claimed(env, shard, record) and not granted
-        if must_claim and (not env.registered or self._awaits_word_of_successor(record)):
-            return None
-        if replaces_one and can_be_claimed(env, record) and env.registered:
-            takeover = Takeover(env, shard, record, revision, granted=False, claim=self._claim(shard, record))
-            return self._take(takeover, failure.value)
+        check = None if granted else self._successor_check(shard, record)
+        if check is not None and not env.registered:
+            return None  # It may not claim, and its lock could reach etcd long after the check.
         is_new = granted or (holder == env.me and record.epoch == 1 and not replaces_one)  # another has created it
         cause = change_reasons.CREATED if is_new else change_reasons.RESTARTED if ours else failure.value
-        claim = self._claim(shard, record) if must_claim else None
-        return self._take(Takeover(env, shard, record, revision, granted=granted, claim=claim), cause)
+        if (replaces_one or check is not None) and can_be_claimed(env, record) and env.registered:
+            claim = self._replaced_epoch(shard, record), successors(env, record).index(env.me.manager)
+            takeover = Takeover(env, shard, record, revision, granted=False, claim=claim, check=check)
+            return self._take(takeover, failure.value if replaces_one else cause)
+        return self._take(Takeover(env, shard, record, revision, granted=granted), cause)
 
-    def _claim(self, shard: ShardKey, record: ShardRecord) -> tuple[int, int]:
-        """The epoch that a claim replaces, and this manager's place among the successors."""
-        env = self._env
-        return max(record.epoch, self._given_up.get(shard, 0)), successors(env, record).index(env.me.manager)
+    def _replaced_epoch(self, shard: ShardKey, record: ShardRecord) -> int:
+        return max(record.epoch, self._given_up.get(shard, 0))
 
-    def _awaits_word_of_successor(self, record: ShardRecord) -> bool:
-        """Whether this process has just restarted, and has not heard if a successor serves (owner_search.py)."""
-        env = self._env
-        others = env.directory.managers.keys() - {env.me.manager} if may_have_successor(env, record) else ()
-        return any(env.links.expects_answer(manager, env.now.monotonic_ms) for manager in others)
+    def _successor_check(self, shard: ShardKey, record: ShardRecord) -> SuccessorCheck | None:
+        if not must_spare_successor(self._env, shard, record):
+            return None
+        return SuccessorCheck(self._env, shard, record, self._replaced_epoch(shard, record))
 
     def _follows_hint(self, shard: ShardKey, record: ShardRecord) -> bool:
         """Whether another manager has told us of a later owner than the record's.
@@ -185,16 +183,16 @@ class Ownership:
     def take(self, shard: ShardKey, cause: str = change_reasons.HANDOFF, *, unless_registered: str = "") -> None:
         """Takes a shard over though its owner is alive. Usually the owner has asked for it.
 
-        ``unless_registered``: see Takeover.
+        ``unless_registered``: an owner that has lost its lease, and perhaps the shard: see Takeover.
         """
-        env, known = self._env, self._env.directory.shards.get(shard)
-        if known is None or env.directory.metadata(shard) is None or shard in self.owners:
-            return
-        claim = self._claim(shard, known[0]) if unless_registered and must_be_claimed(env, shard, known[0]) else None
-        if claim is None or env.registered:
-            self._take(
-                Takeover(env, shard, *known, granted=False, unless_registered=unless_registered, claim=claim), cause
+        directory = self._env.directory
+        known = directory.shards.get(shard)
+        if known is not None and directory.metadata(shard) is not None and shard not in self.owners:
+            check = self._successor_check(shard, known[0]) if unless_registered else None
+            takeover = Takeover(
+                self._env, shard, *known, granted=False, unless_registered=unless_registered, check=check
             )
+            self._take(takeover, cause)
 
     def disowned(self, shard: ShardKey, process: ManagerProcess) -> None:
         """The process says that it does not serve the shard. If its lease has ended, it cannot get the lock either."""
@@ -311,13 +309,16 @@ class Ownership:
     def _leaves_alone(self, shard: ShardKey, record: ShardRecord) -> bool:
         """Whether the shard's manager has a quorum, perhaps after a restart, or a takeover would only join many others.
 
-        Or this process has just started, and knows too little.
+        Or this process has just started: it lacks its first links, or has not heard whether a successor of its former
+        process serves already (owner_search.py).
         """
         env = self._env
         if any(env.links.expects(replica.node, env.now.monotonic_ms) for replica in record.replicas):
             return True
-        if self._awaits_word_of_successor(record):
-            return True
+        if may_have_successor(env, record):
+            others = env.directory.managers.keys() - {env.me.manager}
+            if any(env.links.expects_answer(manager, env.now.monotonic_ms) for manager in others):
+                return True
         link = None if record.owner is None else env.links.managers.get(record.owner.manager)
         if link is not None and health_of(env, shard, record, link.process).has_quorum:
             return True

@@ -13,7 +13,7 @@ from distribution_manager.core.environment import Environment
 from distribution_manager.core.failover import evidence
 from tests.cluster.loop import MS, SECOND
 from tests.simulation.gray.matrix import Gray, between, places
-from tests.simulation.gray.world import ASYNCHRONOUS, FAR, GrayWorld
+from tests.simulation.gray.world import ASYNCHRONOUS, FAR, FAR_US, GrayWorld
 from tests.simulation.outages.script import BEGIN_US, LocalClient, Script, fault
 from tests.simulation.plan import Fault
 
@@ -130,7 +130,8 @@ def test_small_answers_do_not_keep_an_owner_whose_work_stalls(seed):
     limit = Gray("mtu", between(places("a"), places("bc")), amount=1_400)
     world = GrayWorld(limit, body_bytes=2_000, seed=seed, held_s=7, think_us=400 * MS, **ASYNCHRONOUS | FAR)
     assert world.run().violations == []
-    assert world.history.takeovers[0].at_us - world.began_us < 4 * SECOND
+    pre_vote_us = 2 * FAR_US["bc"]
+    assert world.history.takeovers[0].at_us - world.began_us < 4 * SECOND + pre_vote_us
 
 
 class ClientsEverywhere(Script):
@@ -149,12 +150,12 @@ def test_a_restarted_owner_does_not_depose_its_successor(seed):
     assert world.longest_call_s() < 1
 
 
-class UnrecordedSuccessor(ClientsEverywhere):
-    """mb replaces ma, and cannot tell etcd. Each step has a time and a duration in ms, a method, and its arguments."""
+class Steps(ClientsEverywhere):
+    """Each step has a time and a duration in ms, a method, and its arguments."""
 
-    def __init__(self, *steps):
-        self._steps = (-50, 7_000, "lose_etcd", "mb"), (-50, 7_000, "lose_etcd", "mc"), *steps
-        super().__init__(think_us=60 * MS, load_us=9 * SECOND, **ASYNCHRONOUS)
+    def __init__(self, *steps, **plan):
+        self._steps = steps
+        super().__init__(think_us=60 * MS, load_us=9 * SECOND, **ASYNCHRONOUS, **plan)
 
     def _start_clients(self, kind):
         super()._start_clients(kind)
@@ -171,6 +172,11 @@ class UnrecordedSuccessor(ClientsEverywhere):
     def restart(self, name):
         self.processes[name].crash()
         return self.faults._restart(self.processes[name])
+
+    def wipe(self, node):
+        restart = self.restart(node)
+        self.nodes[node].replace_store()
+        return restart
 
     def freeze(self, name):
         self.processes[name].pause()
@@ -189,6 +195,13 @@ class UnrecordedSuccessor(ClientsEverywhere):
         return late.stop
 
 
+class UnrecordedSuccessor(Steps):
+    """mb replaces ma, and cannot tell etcd."""
+
+    def __init__(self, *steps, **plan):
+        super().__init__((-50, 7_000, "lose_etcd", "mb"), (-50, 7_000, "lose_etcd", "mc"), *steps, **plan)
+
+
 RETURNS = 0, 3_500, "restart", "ma"
 HEARS_NO_MANAGER = 0, 7_000, "cut", "ma", "mb mc"
 
@@ -199,12 +212,16 @@ def nodes_forget(at_ms):
 
 RETURNS_OF_AN_OWNER = {
     "with its node": [RETURNS, (2_900, 550, "restart", "na")],
-    "to a node that has not heard of the successor": [
+    "to a node that has not heard of the successor": [RETURNS, HEARS_NO_MANAGER, (-10, 5_000, "cut", "mb", "na")],
+    "twice": [RETURNS, HEARS_NO_MANAGER, (-10, 7_000, "cut", "mb", "na"), (5_000, 100, "restart", "ma")],
+    "to a wiped node, while the others are slow": [
         RETURNS,
-        (-10, 5_000, "cut", "mb", "na"),
-        (3_400, 600, "freeze", "mb"),
+        HEARS_NO_MANAGER,
+        (-10, 7_000, "cut", "mb", "na"),
+        (3_000, 50, "wipe", "na"),
+        (3_500, 600, "cut", "ma", "nb nc"),
     ],
-    "to nodes that forgot": [RETURNS, HEARS_NO_MANAGER, (0, 7_000, "cut", "ma", "nb"), *nodes_forget(4_300)],
+    "to nodes that forgot": [RETURNS, HEARS_NO_MANAGER, (0, 7_000, "cut", "ma", "nb"), *nodes_forget(3_400)],
     "from a partition to nodes that forgot": [
         HEARS_NO_MANAGER,
         (0, 7_000, "cut", "ma", "nb"),
@@ -225,6 +242,26 @@ def test_a_successor_without_etcd_stays_when_the_former_owner_returns_without_a_
 
     world = NoClientsThere(RETURNS, HEARS_NO_MANAGER, (0, 6_500, "delay_lease", "ma"))
     assert [one.manager for one in world.history.takeovers] == ["mb"]
+
+
+def test_a_former_owner_that_reaches_only_one_node_takes_no_lock_before_links_are_probed():
+    cuts = HEARS_NO_MANAGER, (0, 7_000, "cut", "ma", "nb nc"), (2_800, 4_000, "cut", "mb", "na")
+    world = UnrecordedSuccessor(RETURNS, (2_900, 50, "restart", "na"), *cuts, version=3)
+    assert [one.manager for one in world.history.takeovers] == ["mb"]
+
+
+def test_an_owner_that_resigns_without_a_lease_finds_its_successor_through_the_nodes():
+    class Resignation(Steps):
+        def expire(self, manager):
+            self.cluster.expire(self.managers[manager].etcd.lease)
+            return lambda: None
+
+        def resign(self, manager):
+            self.managers[manager].core.ownership.leaders()[0].deposed = True
+            return lambda: None
+
+    steps = (0, 1, "expire", "ma"), (30, 7_000, "lose_etcd", "ma"), HEARS_NO_MANAGER, (1_000, 1, "resign", "ma")
+    assert Resignation(*steps).longest_call_s("a") < 3
 
 
 def test_a_dead_successor_is_replaced_although_no_node_remembers_its_name():

@@ -218,14 +218,14 @@ class FailureDetector:
 
     def expects(self, node: str, now_ms: int) -> bool:
         """Whether this process has just started, and may still get its first link to the node."""
-        return self.has_just_started(now_ms) and f"nodes/{node}" not in self._round_trips
+        return self._has_just_started(now_ms) and f"nodes/{node}" not in self._round_trips
 
     def expects_answer(self, manager: str, now_ms: int) -> bool:
         """The same for the manager's answer to the first ping, which follows those to all earlier questions."""
         round_trip = self._round_trips.get(f"managers/{manager}")
-        return self.has_just_started(now_ms) and (round_trip is None or not round_trip.samples)
+        return self._has_just_started(now_ms) and (round_trip is None or not round_trip.samples)
 
-    def has_just_started(self, now_ms: int) -> bool:
+    def _has_just_started(self, now_ms: int) -> bool:
         return self._first_up_ms is None or now_ms - self._first_up_ms < FIRST_LINKS_MS
 
     def manager_up(self, greeting: Greeting, now_ms: int) -> None:

@@ -27,8 +27,8 @@ def may_be_taken_in_doubt(env: Environment, shard: ShardKey, record: ShardRecord
     return can_be_claimed(env, record) and not may_lose_sends(env, shard)
 
 
-def must_be_claimed(env: Environment, shard: ShardKey, record: ShardRecord) -> bool:
-    """Whether a lock could lose sends, by deposing a successor that etcd does not name yet. A claim spares it."""
+def must_spare_successor(env: Environment, shard: ShardKey, record: ShardRecord) -> bool:
+    """Whether a takeover could lose sends by deposing a successor that etcd does not name yet."""
     return record.owner is not None and can_be_claimed(env, record) and may_lose_sends(env, shard)
 
 

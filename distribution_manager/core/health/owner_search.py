@@ -1,7 +1,7 @@
 """Asks the other managers who owns a shard, when etcd does not tell.
 
-Model: a request may wait for a shard whose record this manager lacks, or for a lock that etcd does not answer. At each
-tick, all linked managers are asked about such shards. They answer from their copies of etcd, or with their claims.
+Model: a request may wait for a shard whose record this manager lacks, or for a lock or lease that etcd does not give.
+At each tick, all linked managers are asked about such shards. They answer from their copies of etcd or their claims.
 When a link opens, that manager is asked about the shards that etcd still gives to our process from before a restart.
 A manager with impaired links asks about the shards that its requests wait for: no replica may tell it of a successor.
 Invariant: an answer is only a hint where to send requests. No healthy owner gives a shard up because of it.
@@ -12,7 +12,7 @@ from __future__ import annotations
 from distribution_manager.core.cluster.manager_messages import Owners, WhoOwns
 from distribution_manager.core.environment import Environment, ReplyTo
 from distribution_manager.core.failover.evidence import health_of
-from distribution_manager.core.failover.succession import may_have_successor, running_managers
+from distribution_manager.core.failover.succession import may_have_successor, must_spare_successor, running_managers
 from distribution_manager.core.ownership import Ownership
 from distribution_manager.core.routing.router import Router
 from shadowq.protocol import versions
@@ -51,7 +51,10 @@ class OwnerSearch:
 
     def _is_in_doubt(self, shard: ShardKey) -> bool:
         owner = self._ownership.owners.get(shard)
-        return shard not in self._env.directory.shards if owner is None else owner.waits_for_etcd
+        if owner is not None:
+            return owner.waits_for_etcd
+        env, known = self._env, self._env.directory.shards.get(shard)
+        return known is None or (not env.registered and must_spare_successor(env, shard, known[0]))
 
     def _is_wanted(self, shard: ShardKey) -> bool:
         known = self._env.directory.shards.get(shard)

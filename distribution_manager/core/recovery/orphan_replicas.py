@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.ownership import Ownership
-from distribution_manager.core.shard.takeover import Takeover
+from distribution_manager.core.shard.takeover import Step, Takeover
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Inspect, Inspected
 
@@ -34,8 +34,11 @@ class OrphanReplicas:
                 self.retire(shard)
 
     def ask(self, shard: ShardKey) -> None:
-        """The shard's takeover has met a tombstone."""
-        for node in sorted(self._found.get(shard, ())):
+        """The shard's takeover lacks a quorum. Until it fences them, the members have not named their sets either."""
+        owner, nodes = self._ownership.owners.get(shard), sorted(self._found.get(shard, ()))
+        if owner is not None and isinstance(owner.state, Takeover) and owner.state.step is Step.CHECK:
+            nodes += owner.record.nodes
+        for node in nodes:
             self._env.send(node, Inspect(ORPHANS_REQUEST, [shard], queue=True))
 
     def inspected(self, message: Inspected) -> None:
@@ -43,7 +46,7 @@ class OrphanReplicas:
             owner = self._ownership.owners.get(item.shard)
             if owner is None or item.queue is None or item.quarantined:
                 continue
-            if isinstance(owner.state, Takeover) and owner.state.has_met_tombstone:
+            if isinstance(owner.state, Takeover) and (owner.state.has_met_tombstone or owner.state.step is Step.CHECK):
                 owner.state.hear_of_set(item.queue.replica_set)
 
     def retire(self, shard: ShardKey) -> None:

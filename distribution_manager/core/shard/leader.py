@@ -549,7 +549,7 @@ class Leader:
         self._env.wake(self.shard, self._env.now.monotonic_ms + RESULT_BOUND_MS)
 
     def repeat_read_index(self) -> None:
-        """A link is new, and has not carried the present round. It may break again before that is overdue."""
+        """A new link has missed the present round, and may break again before the round is overdue."""
         self._read_index.chase(0)
 
     def confirmed_read_index(self, number: int, node: str) -> None:

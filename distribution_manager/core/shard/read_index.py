@@ -5,8 +5,8 @@
 
 Model: requests for counts, and receives that found nothing, wait for the next round. A round asks all replicas whether
 they still accept the owner's token. If a quorum of every voter set does, the requests that came before the round began
-may be answered. A shard begins another round when its last one is answered, or overdue. Late answers still count.
-read_index_rounds.py asks for all shards together.
+may be answered. A shard begins another round when its last one is answered or overdue, or a link is new.
+Late answers still count. read_index_rounds.py asks for all shards together.
 Source: Raft's ReadIndex (Ongaro's dissertation, section 6.4).
 """
 

@@ -2,6 +2,7 @@
 
 Model: the steps follow each other. Each asks a question, and ends with the answer.
 
+    CHECK  -> for an asynchronous queue, the replicas are asked whether it has a successor (successor_check.py)
     LOCK   -> a transaction in etcd raises the epoch and names this process as the owner
     FENCE  -> every replica is asked to promise the new token, and to refuse older ones; a quorum must answer
     FETCH  -> the end of the most recent log among them is fetched from its replica (log_fetch.py)
@@ -40,15 +41,16 @@ from distribution_manager.core.cluster.records import (
 from distribution_manager.core.cluster.transactions import ABSENT, Compare, KeyValue, Outcome, Put, Transaction
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import RecordRestored, TombstoneMet
-from distribution_manager.core.failover.evidence import health_of, may_lose_sends
+from distribution_manager.core.failover.evidence import health_of
 from distribution_manager.core.failover.succession import has_failed, holder_of, may_be_taken_in_doubt, stands_aside
 from distribution_manager.core.limits import OUTBID_WITHOUT_QUORUM_MS, SUCCESSOR_STAGGER_MS, TAKEOVER_RETRY_MS
 from distribution_manager.core.queue_config.shard_layout import is_asynchronous
 from distribution_manager.core.shard.log_fetch import FETCH_ENTRIES_MAX, LogFetch  # noqa: F401 - 0.2 had it here
 from distribution_manager.core.shard.logged_members import as_logged, corrected, members_of
 from distribution_manager.core.shard.shard_time import ShardTime
+from distribution_manager.core.shard.successor_check import SuccessorCheck
 from shadowq.protocol.commands import ReplicaSet, ShardKey
-from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS, SILENCE_BOUND_MS
+from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS
 from shadowq.protocol.node_messages import (
     LOG_START,
     Claim,
@@ -65,6 +67,7 @@ from shadowq.protocol.recovery import was_recovered
 
 
 class Step(enum.Enum):
+    CHECK = "check"
     LOCK = "lock"
     FENCE = "fence"
     FETCH = "fetch"
@@ -95,11 +98,13 @@ class Takeover:
         granted: bool,
         unless_registered: str = "",
         claim: tuple[int, int] | None = None,
+        check: SuccessorCheck | None = None,
     ) -> None:
         """``granted``: this process has the lock already, because it has created the queue.
 
         ``unless_registered``: the lock is taken only while etcd itself has no manager of this name.
         ``claim``: if the shard may be claimed, the epoch of the owner that it replaces, and our place among successors.
+        ``check``: it has to pass before the claim or the lock.
         """
         self.shard = shard
         self.record = record
@@ -126,33 +131,65 @@ class Takeover:
         self._replaces, self._place = claim or (0, 0)
         self._unsettled: set[str] = set()
         """The replicas that have refused the claim."""
-        self._nameless_since_ms: dict[str, int] = {}
-        """When each replica first refused the claim without naming its owner."""
         self._rival: ManagerProcess | None = None
         """The manager that has outbid our present lock at a replica; when; and how many locks were outbid."""
         self._outbid_ms = 0
         self._outbids = 0
         self._tied = False
         """Whether a replica has promised the epoch of our present lock to another."""
+        self._check = check
+        if claim is not None:
+            self.predecessor = record
         if granted:
             self._begin_fence()
-        elif claim is not None:
-            self.predecessor = record
-            self._begin_claim(self._replaces)
+        elif check is not None:
+            self._begin_check(check)
         else:
+            self._claim_or_lock(self._replaces)
+
+    def _claim_or_lock(self, replaces: int) -> None:
+        if self.predecessor is None:
             self._begin_lock()
+        else:
+            self._begin_claim(replaces)
 
     def receive(self, node: str, message: FromReplica) -> None:
-        if isinstance(message, Fenced):
+        if self.step is Step.CHECK:
+            if self._check is not None and isinstance(message, Stale):
+                self._checked(self._check, node, message)
+        elif isinstance(message, Fenced):
             self.on_fenced(node, message)
         elif isinstance(message, Log):
             self.on_log(node, message)
-        elif isinstance(message, Stale) and self._may_hide_owner(message):
-            self._await_name(node, message)
         elif isinstance(message, Stale):
             self.on_stale(message)
         elif isinstance(message, Unsettled) and self.predecessor is not None and message.token == self.record.token:
-            self._count_refusal(node)
+            self._unsettled.add(node)
+            if len(self.record.replicas) - len(self._unsettled) < quorum(len(self.record.replicas)):
+                self._lock_instead()
+
+    # --- check -----------------------------------------------------------------------------------------------------
+
+    def _begin_check(self, check: SuccessorCheck) -> None:
+        self.step, self._asked_ms = Step.CHECK, self._env.now.monotonic_ms
+        check.begin_round()
+
+    def _checked(self, check: SuccessorCheck, node: str, answer: Stale) -> None:
+        check.hear(node, answer)
+        if check.successor is not None:
+            self._env.directory.hint(self.shard, *check.successor)
+            self.step = Step.LOST
+        elif check.has_quorum and not check.lacks_name:
+            self._epoch_floor = check.last_epoch
+            self._claim_or_lock(check.last_epoch)
+
+    def _retry_check(self, check: SuccessorCheck) -> None:
+        if self._record_changed() or stands_aside(self._env, self.shard, self.record):
+            self.step = Step.LOST
+            return
+        if not check.has_quorum:
+            self._env.report(TombstoneMet(self.shard))
+        self._begin_check(check)
 
     # --- claim -----------------------------------------------------------------------------------------------------
 
@@ -163,25 +200,6 @@ class Takeover:
             self.record, epoch=replaces + 1 + self._place, attempt=self._env.random_bits(), owner=self._env.me
         )
         self._begin_fence()
-
-    def _count_refusal(self, node: str) -> None:
-        self._unsettled.add(node)
-        if len(self.record.replicas) - len(self._unsettled) < quorum(len(self.record.replicas)):
-            self._lock_instead()
-
-    def _may_hide_owner(self, message: Stale) -> bool:
-        """A restarted replica has forgotten its owner's name. Others may know it, and a lock could lose sends."""
-        is_claim = self.predecessor is not None and self.step is Step.FENCE and message.token == self.record.token
-        return is_claim and message.holder is None and may_lose_sends(self._env, self.shard)
-
-    def _await_name(self, node: str, message: Stale) -> None:
-        """An owner names itself to every replica that it reaches. So ``retry`` asks again, and the refusal counts only
-        when these replicas have been without the owner for as long as P10 promises."""
-        now_ms = self._env.now.monotonic_ms
-        self._epoch_floor = max(self._epoch_floor, message.promised.epoch)
-        self._nameless_since_ms.setdefault(node, now_ms)
-        if now_ms - max(self._nameless_since_ms.values()) >= SILENCE_BOUND_MS:
-            self._count_refusal(node)
 
     def _claim_refused(self, message: Stale) -> None:
         """Another owner has come after the one that we replace. If that has failed too, we replace that one."""
@@ -328,6 +346,8 @@ class Takeover:
             self._env.send(node, self._question())
         elif self.step is Step.FETCH and node == self.log.source:
             self._fetch()
+        elif self.step is Step.CHECK and self._check is not None and node in self.record.nodes:
+            self._env.send(node, self._check.question)
 
     def _question(self) -> Fence | Claim:
         record = self.record
@@ -369,7 +389,7 @@ class Takeover:
         return self.step is Step.FENCE and any(answer.retired for answer in self.fenced.values())
 
     def hear_of_set(self, known: ReplicaSet) -> None:
-        """A replica outside the record's set has applied this one: see recovery/orphan_replicas.py."""
+        """A replica that has not voted has applied this set: see recovery/orphan_replicas.py."""
         if known.version > self.record.version:
             self._correct_record(known)
 
@@ -507,7 +527,9 @@ class Takeover:
         bound_ms = max((self._env.timeout_ms(node, TAKEOVER_RETRY_MS) for node in nodes), default=TAKEOVER_RETRY_MS)
         if self._transacting or self._env.now.monotonic_ms - self._asked_ms < bound_ms:
             return
-        if self.step is Step.LOCK:
+        if self.step is Step.CHECK and self._check is not None:
+            self._retry_check(self._check)
+        elif self.step is Step.LOCK:
             if self._record_changed() or not self._yields():
                 self._read_again()
         elif self.step is Step.FENCE and self._has_quorum() and not self._links_missing():
@@ -524,11 +546,14 @@ class Takeover:
             if self.has_met_tombstone:
                 self._env.report(TombstoneMet(self.shard))
         elif self.step is Step.FETCH:
-            waited_ms = self._env.now.monotonic_ms - self._asked_ms
-            if not self._env.linked(self.log.source) or self._has_better_sources():
-                self._begin_fence()
-            elif waited_ms >= bound_ms + self._env.links.node_probes[self.log.source].current_ms:
-                self._fetch()  # not while pulses are as late: they wait behind the log, which would come twice
+            self._retry_fetch(bound_ms)
+
+    def _retry_fetch(self, bound_ms: int) -> None:
+        waited_ms = self._env.now.monotonic_ms - self._asked_ms
+        if not self._env.linked(self.log.source) or self._has_better_sources():
+            self._begin_fence()
+        elif waited_ms >= bound_ms + self._env.links.node_probes[self.log.source].current_ms:
+            self._fetch()  # not while pulses are as late: they wait behind the log, which would come twice
 
     def _has_better_sources(self) -> bool:
         """Whether the link to the chosen log is impaired, while those to a quorum are not."""

@@ -278,7 +278,9 @@ def test_a_record_formatted_differently_is_accepted() -> None:
 
 
 @pytest.mark.medium
-def test_one_survivor_corrects_the_set_though_the_last_owner_runs_and_has_let_go() -> None:
+@pytest.mark.parametrize("is_asynchronous", [False, True])
+def test_one_survivor_corrects_the_set_though_the_last_owner_runs_and_has_let_go(is_asynchronous, monkeypatch):
+    monkeypatch.setattr("distribution_manager.core.failover.evidence.is_asynchronous", lambda _: is_asynchronous)
     world = World(managers=2, spares="de", heal_after_ms=2_000)
     world.ask(SEND)
     backup = world.etcd.backup()

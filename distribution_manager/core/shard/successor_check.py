@@ -1,0 +1,69 @@
+"""A pre-vote: asks the replicas whether a shard has a later owner than the one that a takeover is about to replace.
+
+Model: a successor serves before etcd names it. A lock would depose it, and so would the promise that a refused claim
+leaves on one replica. An asynchronous queue could lose sends by that. So its replicas are first asked with a token that
+none accepts. That changes nothing, and each refusal names the replica's owner.
+Invariant: the check passes only when a quorum has answered, so one answer comes from any successor's quorum.
+Source: Raft's PreVote (Ongaro's dissertation, section 9.6).
+"""
+
+from __future__ import annotations
+
+from distribution_manager.core.cluster.quorum import quorum
+from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord
+from distribution_manager.core.environment import Environment
+from distribution_manager.core.failover.succession import has_failed, holder_of
+from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.limits import SILENCE_BOUND_MS
+from shadowq.protocol.node_messages import Ask, Stale, Token
+
+
+class SuccessorCheck:
+    def __init__(self, env: Environment, shard: ShardKey, record: ShardRecord, replaces: int) -> None:
+        """Owners up to the epoch ``replaces`` are known to have failed or given up."""
+        self.question = Ask(shard, Token(0, env.random_bits()), [])
+        self.successor: tuple[int, ManagerProcess] | None = None
+        """The epoch and process of a later owner that has not failed."""
+        self._env = env
+        self._record = record
+        self._replaces = replaces
+        self._answers: dict[str, Stale] = {}
+        self._nameless_since_ms: dict[str, int] = {}
+        """When each replica first spoke of a later owner without naming it."""
+
+    def begin_round(self) -> None:
+        """Earlier answers are dropped, since a successor may have come after them."""
+        self._answers.clear()
+        for node in self._record.nodes:
+            self._env.send(node, self.question)
+
+    def hear(self, node: str, answer: Stale) -> None:
+        if answer.token != self.question.token:
+            return
+        env, holder = self._env, holder_of(answer)
+        self._answers[node] = answer
+        if answer.promised.epoch <= self._replaces:
+            return
+        if holder is None:
+            self._nameless_since_ms.setdefault(node, env.now.monotonic_ms)
+        elif holder.manager != env.me.manager and not has_failed(env, answer.shard, self._record, holder):
+            self.successor = answer.promised.epoch, holder
+
+    @property
+    def last_epoch(self) -> int:
+        """The epoch that the takeover has to exceed."""
+        return max([self._replaces, *(answer.promised.epoch for answer in self._answers.values())])
+
+    @property
+    def has_quorum(self) -> bool:
+        return len(self._answers) >= quorum(len(self._record.replicas))
+
+    @property
+    def lacks_name(self) -> bool:
+        """A restarted replica has forgotten its owner's name. The owner gets as long to reconnect as P10 promises."""
+        named = {answer.promised for answer in self._answers.values() if answer.holder is not None}
+        return any(
+            self._env.now.monotonic_ms - self._nameless_since_ms[node] < SILENCE_BOUND_MS
+            for node, answer in self._answers.items()
+            if answer.promised.epoch > self._replaces and answer.promised not in named
+        )
