@@ -20,7 +20,7 @@ from distribution_manager.core.failover.evidence import health_of, may_lose_send
 from distribution_manager.core.failover.succession import (
     can_be_claimed,
     failure_of,
-    has_failed,
+    is_running_rival,
     may_be_taken_in_doubt,
     may_have_successor,
     must_spare_successor,
@@ -138,7 +138,7 @@ class Ownership:
         is_others = holder is not None and not ours
         epoch, latest = directory.epoch_and_owner(shard)
         had_successor = ours and epoch > record.epoch
-        if self._follows_hint(shard, record) or (is_others and holder and not has_failed(env, shard, record, holder)):
+        if self._follows_hint(shard, record) or is_running_rival(env, shard, record, holder):
             self._orphaned_since.pop(shard, None)
             return None
         if (is_others and not self._my_turn(shard, record, stagger_ms)) or stands_aside(env, shard, record):
@@ -175,7 +175,7 @@ class Ownership:
         epoch, holder = env.directory.epoch_and_owner(shard)
         if epoch <= record.epoch:
             return False
-        if holder is None or holder.manager == env.me.manager or has_failed(env, shard, record, holder):
+        if not is_running_rival(env, shard, record, holder):
             env.directory.refute_hint(shard, holder)
             return False
         return True

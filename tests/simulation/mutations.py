@@ -578,8 +578,8 @@ MUTATIONS = (
     Mutation(
         "takeovers: a shard is taken from an owner that runs",
         f"{MANAGER}/ownership.py",
-        "and not has_failed(env, shard, record, holder)):",
-        "and not has_failed(env, shard, record, holder) and record.epoch > 3):",
+        "or is_running_rival(env, shard, record, holder):",
+        "or (is_running_rival(env, shard, record, holder) and record.epoch > 3):",
         "none",
     ),
     *CLAIM_MUTATIONS,

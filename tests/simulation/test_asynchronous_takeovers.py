@@ -11,6 +11,7 @@ import pytest
 from distribution_manager.core.cluster.failure_detector import NodeLink
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.failover import evidence
+from distribution_manager.core.shard.takeover import Takeover
 from tests.cluster.loop import MS, SECOND
 from tests.simulation.gray.matrix import Gray, between, places
 from tests.simulation.gray.world import ASYNCHRONOUS, FAR, FAR_US, GrayWorld
@@ -130,8 +131,8 @@ def test_small_answers_do_not_keep_an_owner_whose_work_stalls(seed):
     limit = Gray("mtu", between(places("a"), places("bc")), amount=1_400)
     world = GrayWorld(limit, body_bytes=2_000, seed=seed, held_s=7, think_us=400 * MS, **ASYNCHRONOUS | FAR)
     assert world.run().violations == []
-    pre_vote_us = 2 * FAR_US["bc"]
-    assert world.history.takeovers[0].at_us - world.began_us < 4 * SECOND + pre_vote_us
+    check_us = 2 * FAR_US["bc"]
+    assert world.history.takeovers[0].at_us - world.began_us < 4 * SECOND + check_us
 
 
 class ClientsEverywhere(Script):
@@ -213,6 +214,17 @@ def nodes_forget(at_ms):
 RETURNS_OF_AN_OWNER = {
     "with its node": [RETURNS, (2_900, 550, "restart", "na")],
     "to a node that has not heard of the successor": [RETURNS, HEARS_NO_MANAGER, (-10, 5_000, "cut", "mb", "na")],
+    "to a node that forgets twice": [
+        RETURNS,
+        HEARS_NO_MANAGER,
+        (0, 7_000, "cut", "ma", "nb"),
+        (-10, 7_000, "cut", "mb", "na"),
+        (3_350, 50, "restart", "nc"),
+        (3_350, 500, "freeze", "mb"),
+        (3_850, 1_300, "cut", "ma", "nc"),
+        (5_100, 50, "restart", "nc"),
+        (5_100, 700, "freeze", "mb"),
+    ],
     "twice": [RETURNS, HEARS_NO_MANAGER, (-10, 7_000, "cut", "mb", "na"), (5_000, 100, "restart", "ma")],
     "to a wiped node, while the others are slow": [
         RETURNS,
@@ -262,6 +274,52 @@ def test_an_owner_that_resigns_without_a_lease_finds_its_successor_through_the_n
 
     steps = (0, 1, "expire", "ma"), (30, 7_000, "lose_etcd", "ma"), HEARS_NO_MANAGER, (1_000, 1, "resign", "ma")
     assert Resignation(*steps).longest_call_s("a") < 3
+
+
+class Interrupted(Steps):
+    """Further steps count from when mb first calls this method of its takeover."""
+
+    def __init__(self, method, further, *steps, **plan):
+        original, further = getattr(Takeover, method), list(further)
+
+        def interrupt(takeover, *arguments, **named):
+            while further and takeover._env.me.manager == "mb":
+                at_ms, *step = further.pop(0)
+                if at_ms:
+                    self.loop.later(at_ms * MS, self._begin, *step)
+                else:
+                    self._begin(*step)
+            original(takeover, *arguments, **named)
+
+        with patch.object(Takeover, method, interrupt):
+            super().__init__(*steps, **plan)
+
+
+def test_a_candidate_that_wakes_up_with_an_outdated_check_spares_the_successor():
+    further = (5, 1_000, "freeze", "mb"), (800, 3_000, "cut", "mc", "nb"), (850, 50, "restart", "nb")
+    world = Interrupted("_begin_check", further, (-50, 7_000, "lose_etcd", "mc"), (0, 7_000, "restart", "ma"))
+    assert [one.manager for one in world.history.takeovers if not one.offered] == ["mc"]
+
+
+def test_an_owner_that_recovers_during_the_check_stays():
+    class OneCandidate(Interrupted):
+        clients_in = "aab"
+
+    world = OneCandidate(
+        "_begin_check", [(0, 4_000, "cut", "mb", "na nc")], (0, 1_900, "cut", "ma", "na nb nc"), version=3
+    )
+    assert world.history.takeovers == []
+
+
+def test_a_lock_that_etcd_has_missed_is_not_repeated_without_another_check(monkeypatch):
+    claim = Takeover._begin_claim
+
+    def is_refused_at_mb(takeover, replaces):
+        return takeover._lock_instead() if takeover._env.me.manager == "mb" else claim(takeover, replaces)
+
+    monkeypatch.setattr(Takeover, "_begin_claim", is_refused_at_mb)
+    world = Steps((1_000, 3_500, "lose_etcd", "mb"), (1_000, 6_000, "lose_etcd", "mc"), (0, 7_000, "restart", "ma"))
+    assert [one.manager for one in world.history.takeovers] == ["mc"]
 
 
 def test_a_dead_successor_is_replaced_although_no_node_remembers_its_name():

@@ -19,6 +19,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from copy import copy
+from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar
 
 import msgspec
@@ -28,6 +29,7 @@ import distribution_manager.core.shard.leader as leader_module
 import distribution_manager.core.shard.owner as owner_module
 import shadow_nodes.core.node as node_module
 import shadow_nodes.core.replica as replica_module
+from distribution_manager.core import ownership as ownership_module
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import (
     QueueMetadata,
@@ -585,7 +587,17 @@ class WatchedOwnership(manager_module.Ownership):
     def _take(self, takeover: Takeover, cause: str) -> owner_module.ShardOwner:
         if Watch.current is not None and Watch.current.world.patience:
             Watch.current.world.patience.begins(self._env, takeover.shard, cause)
+            takeover.judge = partial(Watch.current.world.patience.locks, self._env, takeover.shard, cause)
         return super()._take(takeover, cause)
+
+
+class WatchedTakeover(Takeover):
+    judge: Callable[[], None] | None = None
+
+    def _begin_lock(self, **named: Any) -> None:
+        if self.judge is not None:
+            self.judge()
+        super()._begin_lock(**named)
 
 
 def watched_recall(router: Any, home: str, *others: Any, missing: Callable[[int], None], **named: Any) -> None:
@@ -609,6 +621,7 @@ def watching(watch: Watch) -> Iterator[None]:
     places: list[tuple[Any, str, Any]] = [
         (manager_module, "ShardAutoscaler", WatchedAutoscaler),
         (manager_module, "Ownership", WatchedOwnership),
+        (ownership_module, "Takeover", WatchedTakeover),
         (send_routing, "recall_send", watched_recall),
         (node_module, "Replica", WatchedReplica),
         (node_module, "DelegatedCommits", WatchedDelegatedCommits),

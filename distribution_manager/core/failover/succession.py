@@ -54,6 +54,11 @@ def has_failed(env: Environment, shard: ShardKey, record: ShardRecord, owner: Ma
     return failure_of(env, shard, record, owner) is not None
 
 
+def is_running_rival(env: Environment, shard: ShardKey, record: ShardRecord, owner: ManagerProcess | None) -> bool:
+    """Whether the owner is another manager, and has not failed."""
+    return owner is not None and owner.manager != env.me.manager and not has_failed(env, shard, record, owner)
+
+
 def stands_aside(env: Environment, shard: ShardKey, record: ShardRecord) -> bool:
     """Whether this manager may neither claim nor lock the shard: it has no quorum, and another may have one.
 

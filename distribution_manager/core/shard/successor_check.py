@@ -1,9 +1,10 @@
-"""A pre-vote: asks the replicas whether a shard has a later owner than the one that a takeover is about to replace.
+"""Asks the replicas whether a shard has a later owner than the one that a takeover is about to replace.
 
 Model: a successor serves before etcd names it. A lock would depose it, and so would the promise that a refused claim
 leaves on one replica. An asynchronous queue could lose sends by that. So its replicas are first asked with a token that
-none accepts. That changes nothing, and each refusal names the replica's owner.
-Invariant: the check passes only when a quorum has answered, so one answer comes from any successor's quorum.
+none accepts. That changes nothing, and a refusal names the replica's owner if the replica remembers it.
+Invariant: the check passes only when a quorum has answered, so one answer comes from any successor's quorum, unless
+that store has just been wiped.
 Source: Raft's PreVote (Ongaro's dissertation, section 9.6).
 """
 
@@ -12,7 +13,7 @@ from __future__ import annotations
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord
 from distribution_manager.core.environment import Environment
-from distribution_manager.core.failover.succession import has_failed, holder_of
+from distribution_manager.core.failover.succession import holder_of, is_running_rival
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.limits import SILENCE_BOUND_MS
 from shadowq.protocol.node_messages import Ask, Stale, Token
@@ -32,10 +33,16 @@ class SuccessorCheck:
         """When each replica first spoke of a later owner without naming it."""
 
     def begin_round(self) -> None:
-        """Earlier answers are dropped, since a successor may have come after them."""
+        """The answers so far are dropped, since a successor may have come after them."""
         self._answers.clear()
         for node in self._record.nodes:
             self._env.send(node, self.question)
+
+    def link_up(self, node: str) -> None:
+        """The node may have restarted, and forgotten its owner's name once more."""
+        self._answers.pop(node, None)
+        self._nameless_since_ms.pop(node, None)
+        self._env.send(node, self.question)
 
     def hear(self, node: str, answer: Stale) -> None:
         if answer.token != self.question.token:
@@ -46,7 +53,7 @@ class SuccessorCheck:
             return
         if holder is None:
             self._nameless_since_ms.setdefault(node, env.now.monotonic_ms)
-        elif holder.manager != env.me.manager and not has_failed(env, answer.shard, self._record, holder):
+        elif is_running_rival(env, answer.shard, self._record, holder):
             self.successor = answer.promised.epoch, holder
 
     @property

@@ -42,7 +42,12 @@ from distribution_manager.core.cluster.transactions import ABSENT, Compare, KeyV
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import RecordRestored, TombstoneMet
 from distribution_manager.core.failover.evidence import health_of
-from distribution_manager.core.failover.succession import has_failed, holder_of, may_be_taken_in_doubt, stands_aside
+from distribution_manager.core.failover.succession import (
+    holder_of,
+    is_running_rival,
+    may_be_taken_in_doubt,
+    stands_aside,
+)
 from distribution_manager.core.limits import OUTBID_WITHOUT_QUORUM_MS, SUCCESSOR_STAGGER_MS, TAKEOVER_RETRY_MS
 from distribution_manager.core.queue_config.shard_layout import is_asynchronous
 from distribution_manager.core.shard.log_fetch import FETCH_ENTRIES_MAX, LogFetch  # noqa: F401 - 0.2 had it here
@@ -179,9 +184,11 @@ class Takeover:
         if check.successor is not None:
             self._env.directory.hint(self.shard, *check.successor)
             self.step = Step.LOST
+        elif self.predecessor and is_running_rival(self._env, self.shard, self.record, self.predecessor.owner):
+            self.step = Step.LOST  # The owner has recovered.
         elif check.has_quorum and not check.lacks_name:
-            self._epoch_floor = check.last_epoch
-            self._claim_or_lock(check.last_epoch)
+            self._epoch_floor = max(self._epoch_floor, check.last_epoch)
+            self._claim_or_lock(self._epoch_floor)
 
     def _retry_check(self, check: SuccessorCheck) -> None:
         if self._record_changed() or stands_aside(self._env, self.shard, self.record):
@@ -205,13 +212,25 @@ class Takeover:
         """Another owner has come after the one that we replace. If that has failed too, we replace that one."""
         env, epoch = self._env, message.promised.epoch
         holder = holder_of(message)
-        if holder is None or epoch <= self._replaces:
+        is_later = epoch > self._replaces
+        if is_later and is_running_rival(env, self.shard, self.record, holder):
+            env.directory.hint(self.shard, epoch, holder)
+            self.step = Step.LOST
+        elif is_later and self._check is not None:
             self._epoch_floor = max(self._epoch_floor, epoch)
-            self._lock_instead()
-        elif holder.manager == env.me.manager or has_failed(env, self.shard, self.record, holder):
+            self._begin_check(self._check)
+        elif is_later and holder is not None:
             self._begin_claim(epoch)
         else:
-            env.directory.hint(self.shard, epoch, holder)
+            self._epoch_floor = max(self._epoch_floor, epoch)
+            self._lock_instead()
+
+    def _claim_timed_out(self) -> None:
+        """A successor may have come since the check, and only a quorum's answers rule that out."""
+        has_answers = len(self._unsettled | self.fenced.keys()) >= quorum(len(self.record.replicas))
+        if self._check is None or has_answers:
+            self._lock_instead()
+        else:
             self.step = Step.LOST
 
     def _lock_instead(self) -> None:
@@ -265,6 +284,7 @@ class Takeover:
     def _won(self, record: ShardRecord, revision: int) -> None:
         self.record, self.revision, self._value, self._unconfirmed = record, revision, encode_record(record), None
         self._fence_asked_ms, self._absent_keys, self._rival, self._tied = {}, [], None, False
+        self._check = None
         self._begin_fence()
 
     def _confirm_by_watch(self) -> None:
@@ -308,7 +328,8 @@ class Takeover:
         unchanged = record.owner == self.record.owner and record.epoch <= self.record.epoch
         ours = unchanged or record.owner == self._env.me
         self.record, self.revision, self._value = record, found.mod_revision, found.value
-        if not ours:
+        is_check_outdated = self._check is not None and self._unconfirmed is not None and unchanged  # etcd was away
+        if not ours or is_check_outdated:
             self.step = Step.LOST
             self._env.wake(self.shard, self._env.now.monotonic_ms)
         elif not self._yields():
@@ -347,7 +368,7 @@ class Takeover:
         elif self.step is Step.FETCH and node == self.log.source:
             self._fetch()
         elif self.step is Step.CHECK and self._check is not None and node in self.record.nodes:
-            self._env.send(node, self._check.question)
+            self._check.link_up(node)
 
     def _question(self) -> Fence | Claim:
         record = self.record
@@ -535,7 +556,7 @@ class Takeover:
         elif self.step is Step.FENCE and self._has_quorum() and not self._links_missing():
             self._choose()
         elif self.step is Step.FENCE and self.predecessor is not None and (self._unsettled or self._record_changed()):
-            self._lock_instead()
+            self._claim_timed_out()
         elif self.step is Step.FENCE and self._record_changed():
             self.step = Step.LOCK
             self._read_again()

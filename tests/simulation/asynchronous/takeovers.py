@@ -37,6 +37,8 @@ class PatientTakeovers:
         """By manager and node: from when to when. Short ones are left out."""
         self._hasty: dict[tuple[str, str], tuple[str, str]] = {}
         """By shard and manager: whom its latest takeover must not replace, and the text for that case."""
+        self._judged: dict[tuple[str, str], str] = {}
+        """By shard and manager: the owner when its latest takeover was judged."""
 
     def heard(self, manager: Manager, node: str, messages: list[object]) -> None:
         key, now_us = (manager.name, node), self._world.loop.now_us
@@ -68,6 +70,7 @@ class PatientTakeovers:
         """A manager begins a takeover. It is judged now, since it may take long, and reported if it succeeds."""
         world, queue = self._world, env.directory.metadata(shard)
         self._hasty.pop((shard, env.me.manager), None)
+        self._judged[shard, env.me.manager] = world.owners.newest_of(shard)
         if cause == HANDOFF or queue is None or not is_asynchronous(queue):
             return
         owner = world.managers.get(world.owners.newest_of(shard))
@@ -78,6 +81,11 @@ class PatientTakeovers:
         if cause == Failure.SLOW or all(self._had_quorum(shard, owner.name, one) for one in sets):
             text = f"{owner.name} had a quorum when {env.me.manager} began at {world.loop.now_us / SECOND} s ({cause})"
             self._hasty[shard, env.me.manager] = owner.name, text
+
+    def locks(self, env: Environment, shard: str, cause: str) -> None:
+        """A takeover asks for the lock. It is judged again if the shard has got another owner since it began."""
+        if self._judged.get((shard, env.me.manager)) != self._world.owners.newest_of(shard):
+            self.begins(env, shard, cause)
 
     def taken(self, shard: str, manager: str, former: str) -> None:
         spared, text = self._hasty.pop((shard, manager), ("", ""))

@@ -103,8 +103,8 @@ SHARD_MUTATIONS = (
     _fault(
         "P7, nobody is asked who owns a new shard",
         "health/owner_search",
-        "shard not in self._env.directory.shards if",
-        "False if",
+        "return known is None or (",
+        "return known is not None and (",
         "calm-shards",
     ),
     _fault("P7, requests wait for a lock", "shard/owner", ">= LOCK_OVERDUE_MS", "< 0", "calm-shards"),
