@@ -55,8 +55,8 @@ CLAIM_MUTATIONS = (
     _mutation(
         "a second failure waits for etcd",
         f"{MANAGER}/shard/takeover.py",
-        "if holder is None or epoch <= self._replaces:",
-        "if True:",
+        "is_later = epoch > self._replaces",
+        "is_later = False",
         "a_second_failure_does_not_wait_for_etcd_either",
     ),
     _mutation(
