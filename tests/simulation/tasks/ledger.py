@@ -11,7 +11,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 from shadowq.protocol.commands import Content, Settings
-from shadowq.protocol.tasks import Action, Limits, TaskOptions
+from shadowq.protocol.tasks import NO_LIMITS, Action, Limits, TaskOptions
 
 NEVER_MS = 1 << 62
 RATE_SLACK_MS = 20
@@ -176,6 +176,8 @@ class Ledger:
             candidates = [one for one in heads.values() if one.known_from_seq <= self.seq]
         ready = [one for one in candidates if self.is_ready(one)]
         limits = self.settings.rules.group_limits
+        if limits != NO_LIMITS and not self.prompt:  # The backlog from before the limits may not be indexed yet.
+            ready = [one for one in ready if one.sent_ms > self.limits_changed_ms]
         with_room = {group for group in {one.group for one in ready} if not group or self.has_room(limits, group)}
         return [one for one in ready if one.group in with_room]
 
