@@ -186,6 +186,9 @@ class Steps(ClientsEverywhere):
     def cut(self, name, others):
         return self.faults._cut(list(between([name], others.split())))
 
+    def reset(self, name, others):
+        return self.faults._reset_and_cut(list(between([name], others.split())))
+
     def delay_lease(self, manager):
         """The manager reads etcd and could write a lock, but its registration is late."""
         registered = Environment.registered.fget
@@ -311,6 +314,15 @@ def test_an_owner_that_recovers_during_the_check_stays():
     assert world.history.takeovers == []
 
 
+def test_an_owner_that_recovers_while_the_claim_reaches_no_node_stays():
+    class OneCandidate(Interrupted):
+        clients_in = "aab"
+
+    further = [(0, 1_000, "reset", "mb", "na nb nc")]
+    steps = (-1_000, 9_000, "restart", "mc"), (0, 2_100, "cut", "ma", "na nb nc")
+    assert OneCandidate("_begin_claim", further, *steps).history.takeovers == []
+
+
 def test_a_lock_that_etcd_has_missed_is_not_repeated_without_another_check(monkeypatch):
     claim = Takeover._begin_claim
 
@@ -322,8 +334,10 @@ def test_a_lock_that_etcd_has_missed_is_not_repeated_without_another_check(monke
     assert [one.manager for one in world.history.takeovers] == ["mc"]
 
 
-def test_a_dead_successor_is_replaced_although_no_node_remembers_its_name():
-    restarts = [(3_000, 50, "restart", node) for node in ("na", "nb", "nc")]
-    world = UnrecordedSuccessor(RETURNS, (2_900, 6_000, "restart", "mb"), (1_000, 7_900, "restart", "mc"), *restarts)
+@pytest.mark.parametrize("resets_ms", [(), range(4_000, 8_000, 750)], ids=["steady links", "one link flaps"])
+def test_a_dead_successor_is_replaced_although_no_node_remembers_its_name(resets_ms):
+    steps = [(3_000, 50, "restart", node) for node in ("na", "nb", "nc")]
+    steps += [(at_ms, 1, "reset", "ma", "nb") for at_ms in resets_ms]
+    world = UnrecordedSuccessor(RETURNS, (2_900, 6_000, "restart", "mb"), (1_000, 7_900, "restart", "mc"), *steps)
     assert [one.manager for one in world.history.takeovers] == ["mb", "ma"]
     assert world.history.takeovers[1].at_us - world.history.faults[0].began_us < 7 * SECOND

@@ -66,11 +66,15 @@ class SuccessorCheck:
         return len(self._answers) >= quorum(len(self._record.replicas))
 
     @property
-    def lacks_name(self) -> bool:
-        """A restarted replica has forgotten its owner's name. The owner gets as long to reconnect as P10 promises."""
+    def has_passed(self) -> bool:
+        """Whether a quorum's answers leave no doubt.
+
+        A restarted replica has forgotten its owner's name. That owner gets as long to reconnect as P10 promises.
+        """
         named = {answer.promised for answer in self._answers.values() if answer.holder is not None}
-        return any(
+        doubts = sum(
             self._env.now.monotonic_ms - self._nameless_since_ms[node] < SILENCE_BOUND_MS
             for node, answer in self._answers.items()
             if answer.promised.epoch > self._replaces and answer.promised not in named
         )
+        return len(self._answers) - doubts >= quorum(len(self._record.replicas))

@@ -184,11 +184,16 @@ class Takeover:
         if check.successor is not None:
             self._env.directory.hint(self.shard, *check.successor)
             self.step = Step.LOST
-        elif self.predecessor and is_running_rival(self._env, self.shard, self.record, self.predecessor.owner):
-            self.step = Step.LOST  # The owner has recovered.
-        elif check.has_quorum and not check.lacks_name:
+        elif self._owner_has_recovered():
+            self.step = Step.LOST
+        elif check.has_passed:
             self._epoch_floor = max(self._epoch_floor, check.last_epoch)
             self._claim_or_lock(self._epoch_floor)
+
+    def _owner_has_recovered(self) -> bool:
+        return self.predecessor is not None and is_running_rival(
+            self._env, self.shard, self.record, self.predecessor.owner
+        )
 
     def _retry_check(self, check: SuccessorCheck) -> None:
         if self._record_changed() or stands_aside(self._env, self.shard, self.record):
@@ -224,6 +229,10 @@ class Takeover:
         else:
             self._epoch_floor = max(self._epoch_floor, epoch)
             self._lock_instead()
+
+    def _is_claim_needless(self) -> bool:
+        """Whether an asynchronous queue's owner has recovered before any replica has granted the claim."""
+        return self._check is not None and not self._fenced_over and self._owner_has_recovered()
 
     def _claim_timed_out(self) -> None:
         """A successor may have come since the check, and only a quorum's answers rule that out."""
@@ -360,7 +369,7 @@ class Takeover:
             self.link_up(replica.node)
 
     def link_up(self, node: str) -> None:
-        if self.step is Step.FENCE and node in self.record.nodes:
+        if self.step is Step.FENCE and node in self.record.nodes and not self._is_claim_needless():
             link = self._env.links.nodes.get(node)
             if link is not None and self._fence_asked_ms.get(node, -inf) < link.up_since_ms:
                 self._fence_asked_ms[node] = self._env.now.monotonic_ms
@@ -553,6 +562,8 @@ class Takeover:
         elif self.step is Step.LOCK:
             if self._record_changed() or not self._yields():
                 self._read_again()
+        elif self.step is Step.FENCE and self._is_claim_needless():
+            self.step = Step.LOST
         elif self.step is Step.FENCE and self._has_quorum() and not self._links_missing():
             self._choose()
         elif self.step is Step.FENCE and self.predecessor is not None and (self._unsettled or self._record_changed()):
