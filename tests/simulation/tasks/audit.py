@@ -120,6 +120,7 @@ class Audit:
         old, new = ledger.settings.rules, settings.rules
         if (old.queue_limits, old.group_limits) != (new.queue_limits, new.group_limits):
             ledger.limits_changed_seq, ledger.limits_changed_ms = ledger.seq, ledger.now_ms
+            ledger.indexed_seq = ledger.seq + len(ledger.live)
         for message in ledger.messages.values():
             if (old.backoff_ms, old.backoff_max_ms) != (new.backoff_ms, new.backoff_max_ms):
                 message.backoff_ms = 0, BACKOFF_MS_MAX

@@ -88,6 +88,8 @@ class Ledger:
         self.recent: list[tuple[int, str]] = []
         """(time, group) of the last deliveries."""
         self.limits_changed_seq = self.limits_changed_ms = 0
+        self.indexed_seq = 0
+        """After this entry, the backlog from before the limits changed is indexed: each entry indexes some of it."""
         self.busy_ms = 0
         """The processing time of the whole run, at most."""
         self.group_busy_ms: dict[str, int] = {}
@@ -176,7 +178,7 @@ class Ledger:
             candidates = [one for one in heads.values() if one.known_from_seq <= self.seq]
         ready = [one for one in candidates if self.is_ready(one)]
         limits = self.settings.rules.group_limits
-        if limits != NO_LIMITS and not self.prompt:  # The backlog from before the limits may not be indexed yet.
+        if limits != NO_LIMITS and not self.prompt and self.seq <= self.indexed_seq:
             ready = [one for one in ready if one.sent_ms > self.limits_changed_ms]
         with_room = {group for group in {one.group for one in ready} if not group or self.has_room(limits, group)}
         return [one for one in ready if one.group in with_room]
