@@ -632,7 +632,8 @@ class Leader:
         for request in self._receives.admit(now_ms, self._sequencer.expected_messages):
             self._sequencer.offer(request)
         self._read_index.waiting += self._receives.give_up(self._env.now.monotonic_ms, now_ms)
-        for request in self._receives.take_starved(self._env.now.monotonic_ms):
+        may_throttle = self._env.version >= versions.THROTTLED_RECEIVES
+        for request in self._receives.take_starved(self._env.now.monotonic_ms, may_throttle=may_throttle):
             self._sequencer.offer(request)
 
     def due(self) -> None:

@@ -130,7 +130,7 @@ class WaitingReceives:
         ended = [self.parked.pop(number)[0] for number in numbers]
         return [request for request in ended if not request.finished]
 
-    def take_starved(self, monotonic_ms: int) -> list[Request]:
+    def take_starved(self, monotonic_ms: int, *, may_throttle: bool) -> list[Request]:
         """Returns long overdue receives, for the log to answer. Call it after ``give_up``.
 
         A queue never looks empty if messages come back, or become due, as quickly as they are taken. If more
@@ -143,7 +143,8 @@ class WaitingReceives:
         for number in filter(self.parked.__contains__, self._overdue):
             request, seq = self.parked[number]
             fits = size_bytes < STARVED_BYTES_MAX and len(starved) < STARVED_RECEIVES_MAX
-            if summary.seq <= seq or monotonic_ms < request.wait_until_ms + (STARVED_MS if fits else ADMISSION_WAIT_MS):
+            wait_ms = STARVED_MS if fits else ADMISSION_WAIT_MS if may_throttle else inf
+            if summary.seq <= seq or monotonic_ms < request.wait_until_ms + wait_ms:
                 break
             del self.parked[number]
             if not fits:

@@ -64,3 +64,15 @@ def test_receives_of_an_always_visible_message_get_it_or_are_throttled(manager, 
     assert len(deliveries) + results.count(OVERLOADED) == len(calls)
     assert (OVERLOADED in results) == are_throttled
     assert world.ask(Receive(1))[1].messages[0].delivery == len(deliveries) + 1, "a refused receive takes nothing"
+
+
+def test_an_owner_sends_no_refusal_that_release_0_2_cannot_decode():
+    world = World(2, delays={("m1", peer): 100 for peer in ("b", "c", "m2")}, version=2)
+    world.run(1_000)
+    assert world.ask(Send([Content("x" * 200_000)])) == DONE
+    for _ in range(200):
+        world.submit(Receive(1, 0), manager="m2")
+    world.run(OPERATION_HOLD_MS + 1_000)
+    results = [message.result for _, _, message in world.sent if isinstance(message, Reply)]
+    assert any(type(one) is Batch for one in results)
+    assert OVERLOADED not in results
