@@ -103,7 +103,8 @@ class AccessKey:
         Raises ThrottledError past the key's limits.
         """
         if not self.requests.take(now_s):
-            raise ThrottledError("The request was denied due to request throttling.", self.principal.access_key_id)
+            text = "The request was denied due to request throttling."
+            raise ThrottledError(text, self.principal.access_key_id, self.requests.wait_s)
         if connection is not None and self.connections.limit:
             self.count_connection(connection)
 

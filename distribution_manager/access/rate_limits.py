@@ -19,9 +19,11 @@ SWEPT_PER_MS = 64
 class ThrottledError(RejectedError):
     """An access key is used more than its limits allow. The client should slow down."""
 
-    def __init__(self, text: str, access_key_id: str) -> None:
+    def __init__(self, text: str, access_key_id: str, wait_s: float = 0.0) -> None:
+        """``wait_s``: a retry within this time is certain to be refused, too."""
         super().__init__(text)
         self.access_key_id = access_key_id
+        self.wait_s = wait_s
 
 
 class ClientConnection(Protocol):
@@ -56,6 +58,11 @@ class TokenBucket:
             return False
         self._tokens = tokens - count
         return True
+
+    @property
+    def wait_s(self) -> float:
+        """After a refusal: how long it takes until there is a token."""
+        return (1 - self._tokens) / self.rate
 
 
 class ConnectionLimit:

@@ -611,7 +611,7 @@ def _charge(principal: Principal, messages: list[Content]) -> None:
     quota = principal.send_quota
     if quota is not None and messages and not quota.take(time.monotonic(), sum(map(content_bytes, messages))):
         text = f"The access key is over its quota of {quota.rate} bytes per second."
-        raise ThrottledError(text, principal.access_key_id)
+        raise ThrottledError(text, principal.access_key_id, quota.wait_s)
 
 
 def _unknown_places(result: Result | None) -> list[int]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import random
 import time
 from collections.abc import Callable, Iterable, Sequence
@@ -40,6 +41,8 @@ Observe = Callable[[str, str, Sequence[float], str], None]
 
 LARGE_REQUEST_BYTES = 64 * KIB
 REFUSED_BYTES_PER_S, REFUSAL_DELAY_S_MAX = MIB, 0.8
+RETRY_AFTER_S_MAX = 20
+"""Retry-After asks for no more than the longest backoff of AWS's SDKs."""
 _PLAIN_TEXT = "text/plain; charset=utf-8"
 
 _log = logging.getLogger(__name__)
@@ -208,7 +211,8 @@ def error_response(request: HttpRequest | None, error: Exception, record: Reques
         payload, more = json_codec.encode_error(refusal)
         content_type = json_codec.CONTENT_TYPE
     if isinstance(error, OverloadedError) or refusal.kind is errors.REQUEST_THROTTLED:
-        more["Retry-After"] = "1"
+        wait_s = error.wait_s if isinstance(error, ThrottledError) else 0.0
+        more["Retry-After"] = str(max(1, math.ceil(min(wait_s, RETRY_AFTER_S_MAX))))
     return HttpResponse(payload, {"Content-Type": content_type, "x-amzn-RequestId": request_id, **more}, record.status)
 
 

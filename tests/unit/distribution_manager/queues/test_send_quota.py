@@ -28,8 +28,9 @@ async def test_a_large_message_passes_and_only_later_sends_pay(
 
     now_s, records["KEY"] = 8.0, replace(records["KEY"], user="renamed")
     principal = ring.find("KEY").principal
-    with pytest.raises(ThrottledError, match="100 bytes per second"):
+    with pytest.raises(ThrottledError, match="100 bytes per second") as refusal:
         await queues.send(queue, [Content("refused"), *beside], principal)
+    assert refusal.value.wait_s == pytest.approx(1.01)
     (message,) = await queues.receive(queue, principal, max_messages=10)
     assert await queues.delete(queue, [message.receipt], principal) == [None]
 
