@@ -204,3 +204,10 @@ def test_sts_says_who_calls(by_protocol: dict[str, Bench], sdk_sessions: dict[st
         assert caller == {"Account": account, "Arn": f"arn:aws:iam::{account}:root", "UserId": account}
         with pytest.raises(ClientError, match="InvalidAction"):
             sts.get_session_token()
+
+
+def test_sts_asks_for_its_signature(by_protocol):
+    headers = {"Content-Type": "application/x-www-form-urlencoded"}
+    status, answer = post(by_protocol["query"].endpoint, "Action=GetCallerIdentity&Version=2011-06-15", headers)
+    assert status == 400
+    assert b"It cannot be presigned" in answer

@@ -81,6 +81,9 @@ def decode_operation(form: dict[str, str], path: str) -> ApiOperation:
         raise SqsError(kind, "The request must contain the parameter Action.")
     operation = OPERATIONS.get(action)
     if operation is None or (on_queue and action in _NOT_ON_QUEUES):
+        if action == "GetCallerIdentity":
+            text = "GetCallerIdentity needs an Authorization header for the service sts. It cannot be presigned."
+            raise SqsError(errors.INVALID_ACTION, text)
         raise SqsError(errors.INVALID_ACTION, f"The action {excerpt(action)} is not valid for this endpoint.")
     version = form.get("Version", VERSION)
     if version != VERSION:  # older versions have other names for parameters, which would be ignored
