@@ -24,7 +24,7 @@ from shadowq.protocol.saturation import LINK
 from shadowq_tools import verdict_texts
 from shadowq_tools.cli import flow_diagnosis, saturation_texts, storage_checks
 from shadowq_tools.cli.findings import Finding, Look
-from shadowq_tools.local_cluster.status import first_names
+from shadowq_tools.local_cluster.status import first_names, mixed_releases
 
 CLOCK_OFF_MS_MAX: Final = 1_000
 CERTIFICATE_DAYS_MIN: Final = 14
@@ -240,14 +240,9 @@ def _clocks(look: Look) -> Iterator[Finding]:
 
 
 def _releases(look: Look) -> Iterator[Finding]:
-    found = defaultdict(list)
-    for process in (*look.status["managers"], *look.status["nodes"]):
-        if process.get("version"):
-            found[process["version"]].append(process["name"])
-    if len(found) > 1:
-        problem = "; ".join(f"{version} on {first_names(names)}" for version, names in sorted(found.items()))
+    if problem := mixed_releases(look.status):
         remedy = "If no upgrade or rollback is in progress, restart the missed processes with the intended release."
-        yield Finding("releases", "cluster", f"mixed releases: {problem}", remedy)
+        yield Finding("releases", "cluster", problem, remedy)
 
 
 # --- machines ------------------------------------------------------------------------------------------------------

@@ -6,6 +6,7 @@ import argparse
 from contextlib import suppress
 from typing import Any, Final
 
+from shadowq.admin import routes
 from shadowq.admin.status import UpgradeState
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.protocol.versions import NEWEST
@@ -13,6 +14,7 @@ from shadowq.text.terminal import fail
 from shadowq_tools.cli.arguments import add_local_command, print_result
 from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
 from shadowq_tools.cli.progress import STALLED_S, ProgressBar, polls
+from shadowq_tools.local_cluster.status import mixed_releases
 
 PAUSE_S: Final = 0.2
 
@@ -33,6 +35,8 @@ def run_upgrade(options: argparse.Namespace) -> int:
     lines = list(report["obstacles"])
     if report["version"] == report["newest"]:
         lines = [f"the cluster is at version {report['version']}, the newest that this release knows"]
+        if mixed := mixed_releases(admin.call(routes.STATUS())):  # Releases may share a cluster version.
+            lines.append(mixed)
     elif not lines:
         lines.append("all processes run the new release, and you can still roll back")
         lines.append("when you are sure that you will keep the new one: shadowq upgrade --finish")

@@ -280,6 +280,16 @@ def first_names(names: Sequence[str]) -> str:
     return ", ".join(names[:QUEUES_NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
 
 
+def mixed_releases(status: Status) -> str:
+    """Says which processes run which release. It is empty if they all run the same."""
+    found: dict[str, list[str]] = {}
+    for process in (*status["managers"], *status["nodes"]):
+        if process.get("version"):
+            found.setdefault(process["version"], []).append(process["name"])
+    releases = [f"{version} on {first_names(names)}" for version, names in sorted(found.items())]
+    return f"mixed releases: {'; '.join(releases)}" if len(releases) > 1 else ""
+
+
 def _position(replica: ReplicaStatus) -> str:
     """``-``: its node is unreachable, or nothing was ever written to the queue."""
     if replica["applied_seq"] is None:

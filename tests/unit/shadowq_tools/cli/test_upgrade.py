@@ -14,13 +14,25 @@ from shadowq_tools import cli
 from shadowq_tools.cli import progress, upgrade
 
 
+def admin_of(report, node_release):
+    status = {"managers": [{"name": "m", "version": "0.5.0"}], "nodes": [{"name": "n", "version": node_release}]}
+    return SimpleNamespace(upgrade_state=lambda: report, call=lambda _: status)
+
+
 def test_processes_that_are_refused_are_named(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     report = {"version": NEWEST, "newest": NEWEST, "obstacles": [], "shards_behind": 0, "refused": ["node b is old"]}
-    monkeypatch.setattr(upgrade, "admin_client", lambda _: SimpleNamespace(upgrade_state=lambda: report))
+    monkeypatch.setattr(upgrade, "admin_client", lambda _: admin_of(report, "0.5.0"))
     assert cli.main(["upgrade"]) == 0
     assert capsys.readouterr().out.splitlines()[1:] == ["refused: node b is old"]
+
+
+def test_releases_that_share_a_cluster_version_are_named(monkeypatch, capsys):
+    report = {"version": NEWEST, "newest": NEWEST, "obstacles": [], "shards_behind": 0}
+    monkeypatch.setattr(upgrade, "admin_client", lambda _: admin_of(report, "0.4.0"))
+    assert cli.main(["upgrade"]) == 0
+    assert capsys.readouterr().out.splitlines()[1:] == ["mixed releases: 0.4.0 on n; 0.5.0 on m"]
 
 
 def test_a_manager_of_the_former_release_does_not_speak_for_the_cluster(
