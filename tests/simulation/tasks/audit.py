@@ -262,6 +262,8 @@ class Audit:
         message.receives, message.dependencies = number, []
         if ledger.version < 3:
             message.receives_before_version_3 = number
+        else:  # A repeated receive may replace a delivery from before the upgrade, under the same number.
+            message.receives_before_version_3 = min(message.receives_before_version_3, number - 1)
         message.passed_by.clear()
         ledger.recent.append((ledger.now_ms, message.group))
         if message.group:
