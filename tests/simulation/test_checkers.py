@@ -125,6 +125,11 @@ def test_a_period_lasts_longer_only_by_a_step_back_between_its_start_and_the_tak
     assert stepped_ms(history, F, 10, 19) == stepped_ms(history, S, 10, 30) == (0, 0)
 
 
+def test_a_step_back_does_not_undo_the_step_that_restarted_replicas_have_seen():
+    history = Story(clock_steps=[(12, 600), (15, -1_000)], after_restarts=[(20, F, 0)]).history
+    assert stepped_ms(history, F, 10, 30) == (600, 1_000)
+
+
 def test_one_holder_after_the_other() -> None:
     story = Story()
     story.send(S, "a", 1)

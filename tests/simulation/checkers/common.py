@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import accumulate, combinations
 
 from tests.cluster.loop import MS
 from tests.simulation.history import GotMessage, History, MessageId, Op
@@ -26,13 +27,16 @@ def shard_lost_ms(history: History, since_us: int, until_us: int) -> int:
 def stepped_ms(history: History, queue: str, since_us: int, until_us: int) -> tuple[int, int]:
     """How much earlier and later a period may end, because restarted replicas took a step of the clocks for downtime.
 
-    It may end early only if no up-to-date replica has kept counting (P2).
+    It may end early only if no up-to-date replica has kept counting (P2). A replica has seen only the steps between its
+    last entry and its restart, so a later step does not undo them.
     """
     early_ms = late_ms = 0
     for taken_us, taken, witnesses in history.after_restarts:
         if taken == queue and taken_us <= until_us:
-            step_ms = sum(set_ms for at_us, set_ms in history.clock_steps if since_us <= at_us <= taken_us)
-            early_ms, late_ms = max(early_ms, 0 if witnesses else step_ms), max(late_ms, -step_ms)
+            steps_ms = [set_ms for at_us, set_ms in history.clock_steps if since_us <= at_us <= taken_us]
+            for before_ms, after_ms in combinations(accumulate(steps_ms, initial=0), 2):
+                step_ms = after_ms - before_ms
+                early_ms, late_ms = max(early_ms, 0 if witnesses else step_ms), max(late_ms, -step_ms)
     return early_ms, late_ms
 
 
