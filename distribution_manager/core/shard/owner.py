@@ -87,7 +87,7 @@ class ShardOwner:
         """Returns False if the request has to go to another manager. Otherwise the request will be finished."""
         self.read_link_events()
         state, command = self.state, request.command
-        if type(state) is Lost or (type(state) is Takeover and self.waits_for_etcd):
+        if type(state) is Lost or (isinstance(state, Takeover) and self.waits_for_etcd):
             return False
         if state.sealed and type(command) is not Seal:
             request.finish(Verdict.GONE)
