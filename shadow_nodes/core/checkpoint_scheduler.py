@@ -24,11 +24,14 @@ from shadow_nodes.core.replica import Replica
 from shadow_nodes.core.replica_stats import ReplicaStats
 from shadow_nodes.core.store_interface import Store
 from shadowq.protocol.commands import ShardKey
-from shadowq.protocol.limits import CONTENT_BYTES_MAX
+from shadowq.protocol.limits import CONTENT_BYTES_MAX, KIB
 from shadowq.protocol.node_messages import Load
 
 ALL_CHECKED_SHARDS_MAX = 2
 """In a batch of more shards, not each is asked whether its checkpoint is due: that costs a third of a small entry."""
+SMALL_ENTRY_BYTES_MAX = 4 * KIB
+SMALL_ENTRIES_PER_CHECK = 8
+"""See ``_checkpoint_can_wait``."""
 
 
 class SpaceReclaimer:
@@ -95,7 +98,8 @@ class SpaceReclaimer:
         """
         found = self._replicas if self._changed is None else self._changed
         self._changed = {shard: replica for shard, replica in found.items() if _rows_are_behind(replica)}
-        ready = [one for one in self._changed.values() if self.load.disk_has_room and not one.skips_periodic_checkpoint]
+        behind = self._changed.values() if self.load.disk_has_room else ()
+        ready = [one for one in behind if not one.checkpoints.skips_periodic(one.machine)]
         for replica in sorted(ready, key=lambda one: not one.has_unsaved_messages)[:shards_max]:
             self._to_show[replica.shard] = self._changed.pop(replica.shard)
 
@@ -111,7 +115,7 @@ class SpaceReclaimer:
         """
         are_many = len(self._pending.dirty) > ALL_CHECKED_SHARDS_MAX
         for shard, replica in self._pending.dirty.items():
-            if not (are_many and replica.checkpoint_can_wait()) and replica.checkpoint_due:
+            if not (are_many and _checkpoint_can_wait(replica)) and replica.checkpoint_due:
                 self._checkpoints_due[shard] = replica
         if not (self._checkpoints_due or self._to_trim or self._to_show):
             return
@@ -178,6 +182,20 @@ class SpaceReclaimer:
         return True
 
 
+def _checkpoint_can_wait(replica: Replica) -> bool:
+    """Whether it only writes one small entry. Another entry or a commit notice will follow that.
+
+    A small entry may move many bytes into the outbox, so that has to be written already.
+    """
+    entries = () if replica.writes.next is None else replica.writes.next.entries
+    return (
+        len(entries) == 1
+        and len(entries[0].data) <= SMALL_ENTRY_BYTES_MAX
+        and entries[0].seq % SMALL_ENTRIES_PER_CHECK > 0
+        and not any(replica.machine.unwritten_outbox_bytes())
+    )
+
+
 def _rows_are_behind(replica: Replica) -> bool:
     return replica.has_log_to_trim and replica.checkpoint.seq < replica.committed.seq
 
@@ -186,6 +204,6 @@ def _pop_first(waiting: dict[ShardKey, Replica], wanted: Callable[[Replica], boo
     """Removes and returns the first replica that is still ``wanted``. The ones before it are removed too."""
     while waiting:
         replica = waiting.pop(next(iter(waiting)))
-        if wanted(replica) and not replica.waits_for_sessions:
+        if wanted(replica) and not replica.checkpoints.waits_for_sessions(replica.machine):
             return replica
     return None

@@ -42,7 +42,7 @@ class DelegatedCommits:
         position = Position(token.epoch, message.seq, token.attempt)
         if replica.promised != token or message.seq > replica.log.last.seq or not replica.log.holds(position):
             return
-        if message.seq > max(replica.written_seq, replica.committed.seq):
+        if message.seq > max(replica.writes.on_disk(replica.log.last.seq), replica.committed.seq):
             self._waiting.append(message)
             return
         replica.delegated_seq = max(replica.delegated_seq, message.seq)

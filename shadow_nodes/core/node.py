@@ -553,14 +553,16 @@ class NodeCore:
     def log_for(self, shard: ShardKey, after_seq: int) -> list[LogEntry] | None:
         """Committed entries for another node's Pull. []: there are no more. None: that node needs a snapshot."""
         replica = self.replicas.get(shard)
-        if replica is not None and replica.log_needed_after is not None:
+        if replica is not None and replica.retained.needed_after is not None:
             self.copies.keep_log(shard, after_seq)
         return None if replica is None else replica.committed_log(after_seq)
 
     def page_for(self, shard: ShardKey, after_seq: int, since_ms: int | None) -> LogPage | None:
         """A page of the operation log. None: there is no replica of the shard, or its log is being replaced."""
         replica = self.replicas.get(shard)
-        return None if replica is None or replica.installing else replica.read_page(after_seq, since_ms)
+        if replica is None or replica.installing:
+            return None
+        return replica.retained.read_page(after_seq, since_ms, replica.durable_seq)
 
     def expire_log(self, shard: ShardKey, before_unix_ms: int) -> None:
         """Raises DamagedError."""
@@ -610,7 +612,7 @@ class NodeCore:
         self.repairs.resume()
         self.room.make_checkpoint(self.store)
         for replica in pending.dirty.values():
-            write = replica.take_write()
+            write = replica.writes.take(replica.committed.seq)
             if write is not None:
                 writes.append(write)
         pending.dirty, pending.unwritten_bytes = {}, 0
@@ -639,7 +641,7 @@ class NodeCore:
             replica = self.replicas.get(write.shard)
             if replica is None:
                 continue
-            replica.written()
+            replica.writes.written()
             if write.checkpoint is not None:
                 replica.checkpoint_written()
                 self._pending.touch(replica)

@@ -15,22 +15,20 @@ Sources: Ongaro & Ousterhout 2014, section 5.3 (log matching); the BookKeeper pr
 from __future__ import annotations
 
 import sys
-from bisect import bisect_left
-from collections import deque
 from collections.abc import Sequence
-from zlib import crc32
 
 import msgspec
 
 from shadow_nodes.core.async_losses import Losses
+from shadow_nodes.core.checkpoint_policy import CheckpointPolicy
 from shadow_nodes.core.integrity.checked_store import DamagedRecordError
-from shadow_nodes.core.log_index import LogIndex
-from shadow_nodes.core.logged_outcomes import OUTCOME_BYTES_MAX, Outcomes, outcomes_between
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.machine.checkpoints.rows import READ_ON_DEMAND, StoredRows
 from shadow_nodes.core.response_size import first_that_fit, result_bytes
+from shadow_nodes.core.retained_log import SHORT_LOG_BYTES_MAX, RetainedLog, checked_entry
 from shadow_nodes.core.shard_clock import ShardClock
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, ReplicaRecord, ShardWrite, Store
+from shadow_nodes.core.write_buffer import WriteBuffer
 from shadowq.now import Now
 from shadowq.protocol import versions
 from shadowq.protocol.commands import (
@@ -47,17 +45,12 @@ from shadowq.protocol.commands import (
 from shadowq.protocol.errors import CorruptError, DamagedError, ProtocolError, UnreadableError
 from shadowq.protocol.limits import (
     APPEND_BYTES_MAX,
-    CHECKPOINT_COPIED_BYTES_MAX,
     CHECKPOINT_LOG_BYTES_MAX,
-    CHECKPOINT_OVERDUE_FACTOR,
-    CHECKPOINT_ROWS_MAX,
     CLOCK_SKEW_MAX_MS,
     CONTENT_BYTES_MAX,
-    KIB,
     LAG_MS_MAX,
     RESULTS_BYTES_MAX,
 )
-from shadowq.protocol.log_pages import EntryOutcomes, LogPage
 from shadowq.protocol.node_messages import (
     LOG_START,
     Answered,
@@ -82,34 +75,10 @@ from shadowq.protocol.node_messages import (
     Unsettled,
 )
 
-COPY_BYTES_MAX = 256 * KIB
-"""Entries copied between nodes in one step. 4 MiB would block a node's event loop for 100 ms."""
-
-BACKLOG_CHECKPOINT_BYTES = CHECKPOINT_LOG_BYTES_MAX // 4
-"""A checkpoint encodes all new contents while other shards wait. Behind a backlog, none of them would be deleted before
-a later checkpoint, so small ones cost no more."""
-LOG_PIECES = 256
-"""The retained log is trimmed in about so many pieces at most, however often the shard has a checkpoint."""
-SHORT_LOG_BYTES_MAX = 64 * KIB
-"""Log bytes that a shard may keep after a checkpoint while the disk is nearly full. A node may have many shards."""
-
-DELIVERED_FIRST_BYTES = 4 * CHECKPOINT_COPIED_BYTES_MAX
-"""If a checkpoint would copy so much from other rows into the outbox's, it waits while the log is short. All shards
-would wait for its write, and most of those messages are delivered meanwhile."""
-
-SMALL_ENTRY_BYTES_MAX = 4 * KIB
-SMALL_ENTRIES_PER_CHECK = 8
-"""See ``Replica.checkpoint_can_wait``."""
-
 DEAD_LETTER_ENTRIES_MAX = 256
 """As many as an owner has under way."""
 
 SUSPENDED = "waiting for a repair from other nodes: "
-
-ROUTINE_COPIED_BYTES_MAX = CHECKPOINT_COPIED_BYTES_MAX // 64
-"""All shards wait while results are copied. On a slow disk, that leaves more unconfirmed for the next checkpoint."""
-LOG_PER_COPIED_BYTE = 32
-"""See ``Replica.waits_for_sessions``."""
 
 
 class EntryResults(msgspec.Struct):
@@ -150,16 +119,27 @@ class UnappliedEntry(msgspec.Struct, frozen=True, gc=False):
     size_bytes: int
 
 
+class Install(msgspec.Struct, frozen=True, gc=False):
+    """A staged snapshot of ``position``. Once it is installed, the log ends with ``last``."""
+
+    number: int
+    position: Position
+    last: Position
+
+    def commit_seq(self, committed_seq: int) -> int:
+        """A suspended replica may have committed a part of the tail."""
+        return max(self.position.seq, min(committed_seq, self.last.seq))
+
+
 class Replica:
-    """Methods are given the time. They collect what must be written until ``take_write``."""
+    """Methods are given the time. They collect what must be written in ``writes``."""
 
     __slots__ = (  # without them, CPython is slow to read more than 30 attributes
-        "__dict__", "__weakref__", "_checkpoint_share", "_clock", "_expired_seq", "_install_last", "_log_bytes",
-        "_log_retained_bytes", "_log_segments", "_losses", "_may_be_relearning", "_outcomes", "_retired", "_store",
-        "_timed_due_ms", "_timed_seq", "_to_load", "_unapplied", "_was_due_seq", "_write", "_writing_from",
-        "checkpoint", "checkpoint_waits", "committed", "contents_bytes_max", "dead_letter_seqs", "delegated_seq",
-        "diverged", "holder", "install_number", "install_position", "installing", "log", "log_needed_after", "machine",
-        "matched", "promised", "quarantined", "shard", "skips_damage", "suspended",
+        "__dict__", "__weakref__", "_clock", "_losses", "_may_be_relearning", "_retired", "_store", "_timed_due_ms",
+        "_timed_seq", "_to_load", "_unapplied", "_was_due_seq", "checkpoint", "checkpoint_waits", "checkpoints",
+        "committed", "contents_bytes_max", "dead_letter_seqs", "delegated_seq", "diverged", "holder", "install",
+        "installing", "log", "machine", "matched", "promised", "quarantined", "retained", "shard", "skips_damage",
+        "suspended", "writes",
     )  # fmt: skip
 
     def __init__(self, record: ReplicaRecord, store: Store, log_retained_bytes: int, losses: Losses) -> None:
@@ -189,20 +169,13 @@ class Replica:
         """The last entry that it may have applied before its owner knew of the commit."""
         self.dead_letter_seqs: tuple[int, ...] = ()
         """The last applied entries in which a receive made dead letters."""
-        self._expired_seq = 0
-        """The log up to here goes as soon as a checkpoint covers it."""
         self._store = store
         self._losses = losses
-        self._log_retained_bytes = log_retained_bytes
-        self.log_needed_after: int | None = None
-        """Other nodes' copies need the log after this seq: see Copies.keep_log."""
-        self._write: ShardWrite | None = None
-        self._writing_from: int | None = None
-        """The seq of the first entry of the write in progress. Until that ends, the store may have an older entry
-        there."""
+        self.writes = WriteBuffer(self.shard)
+        self.retained = RetainedLog(self.shard, store, self.writes, log_retained_bytes)
+        self.checkpoints = CheckpointPolicy(store, self.retained)
         self._clock = ShardClock()
-        self.install_number = 0
-        self.install_position = self._install_last = LOG_START
+        self.install = Install(0, LOG_START, LOG_START)
         self._load(record)
         self.contents_bytes_max = CONTENT_BYTES_MAX
         self.release_contents()
@@ -211,17 +184,13 @@ class Replica:
         """``machine``: the state machine of the record's checkpoint, if it has been loaded already."""
         if not record.checkpoint.seq <= record.commit_seq <= record.last.seq:
             raise UnreadableError(f"shard {self.shard}: checkpoint, commit and log end are out of order: {record}")
-        firsts = self._store.log_epochs(self.shard) if record.last != LOG_START else []
-        self.log = LogIndex(record.log_start, record.last, firsts)
-        self._note_checkpoint(record.checkpoint)
+        self.log = self.retained.load(record)
+        self.checkpoint = record.checkpoint
+        self.checkpoints.begin_at(record.checkpoint.seq)
         self.installing = False
         self.skips_damage = False
         """No repair is in sight, so receives are answered without their damaged messages."""
         self._unapplied: dict[int, UnappliedEntry] = {}
-        self._log_segments: deque[tuple[Position, int]] = deque()
-        """(checkpoint, bytes of the log since the one before), for each checkpoint whose log is kept."""
-        self._log_bytes = 0
-        self._outcomes = Outcomes()
         self._was_due_seq = self._timed_seq = self._timed_due_ms = 0
         """See ``_due_seq``."""
         self.committed = record.checkpoint
@@ -348,7 +317,7 @@ class Replica:
             self.matched = 0
             if self.diverged:
                 self.diverged, self.quarantined = False, ""  # the new owner may have the same history
-            self._pending().promised = token
+            self.writes.pending().promised = token
         retired = self._retired and self.log.last == LOG_START
         last, known = self.log.last, self.machine.replica_set
         return Fenced(
@@ -374,7 +343,7 @@ class Replica:
         """
         if not self._retired:
             self._retired = self._may_be_relearning = True
-            self._pending().retired = True
+            self.writes.pending().retired = True
 
     def append(self, message: Append, now: Now) -> int | AppendRefusal:
         """Adds the entries to the log. Unless it refuses, ``commit`` comes next.
@@ -387,7 +356,7 @@ class Replica:
             return refusal
         end = message.previous.seq
         if message.entries:
-            entries = list(map(_decode, message.entries))
+            entries = list(map(checked_entry, message.entries))
             if entries[-1].now_ms > self._clock.allowed_ms and self._refuses_time(message, entries, now):
                 return ClockRefused(self.shard, message.token, now.clock_ms)
             end = self._place(end, entries, message.entries)
@@ -471,16 +440,14 @@ class Replica:
             raise ProtocolError(f"shard {self.shard}: epoch {entry.epoch} after {self.log.last.epoch}")
         self.log.add(Position(entry.epoch, entry.seq, entry.attempt))
         self._unapplied[entry.seq] = UnappliedEntry(entry, len(data))
-        self._pending().entries.append(LogEntry(entry.epoch, entry.seq, data, entry.attempt))
+        self.writes.pending().entries.append(LogEntry(entry.epoch, entry.seq, data, entry.attempt))
 
     def _cut_after(self, seq: int) -> None:
         assert seq >= self.committed.seq, f"shard {self.shard}: cut at {seq} below the commit at {self.committed}"
         cut = [self._unapplied.pop(gone).entry for gone in range(seq + 1, self.log.last.seq + 1)]
         self._losses.count(self.shard, self.machine.queue, cut, in_doubt=False)
         self.log.cut_after(seq)
-        write = self._pending()
-        write.entries = [item for item in write.entries if item.seq <= seq]
-        write.cut_after = seq if write.cut_after is None else min(seq, write.cut_after)
+        self.writes.cut_after(seq)
 
     def doubt_tail(self, epoch: int) -> None:
         """The log is about to be deleted. The owner of ``epoch`` may lack uncommitted entries of earlier owners."""
@@ -513,8 +480,8 @@ class Replica:
             self.committed = self.machine.applied
             if self.machine.dead_letters:
                 self.dead_letter_seqs = (*self.dead_letter_seqs, number)[-DEAD_LETTER_ENTRIES_MAX:]
-            self._log_bytes += unapplied.size_bytes
-            self._outcomes.add(unapplied.entry, outcomes, self.machine.extra_outcomes)
+            self.checkpoints.log_bytes += unapplied.size_bytes
+            self.retained.outcomes.add(unapplied.entry, outcomes, self.machine.extra_outcomes)
             if results is not None:
                 results.add(unapplied.entry, outcomes, self.machine)
 
@@ -592,7 +559,7 @@ class Replica:
         None: the snapshot is too old, is of another history, or would need a damaged entry.
         """
         last = self.log.last
-        if position.seq < max(self.log.start.seq, 1) or self._write is not None or self._writing_from is not None:
+        if position.seq < max(self.log.start.seq, 1) or not self.writes.is_idle:
             return None
         if position.seq > last.seq or not self.log.holds(position):
             return [] if position.seq > self.committed.seq else None
@@ -621,61 +588,26 @@ class Replica:
     def committed_log(self, after_seq: int) -> list[LogEntry] | None:
         """Committed entries after a seq, for another node. None: the log begins later."""
         if self.installing:
-            return None if after_seq < self.install_position.seq else []
+            return None if after_seq < self.install.position.seq else []
         if after_seq < self.log.start.seq:
             return None
-        return self._store.read_log(self.shard, after_seq, self._durable_seq(), COPY_BYTES_MAX)
-
-    def read_page(self, after_seq: int, since_ms: int | None) -> LogPage:
-        """The committed log after a seq, with the outcomes of its operations, for people.
-
-        With ``since_ms``, the page begins with the first entry of this time or later. Not while it is ``installing``.
-        """
-        durable_seq = self._durable_seq()
-        if since_ms is not None:
-            after_seq = self._seq_before(since_ms, durable_seq)
-        after_seq = max(after_seq, self.log.start.seq)
-        entries = self._store.read_log(self.shard, after_seq, durable_seq, COPY_BYTES_MAX)
-        outcomes: list[EntryOutcomes] = []
-        if entries:
-            end_seq = entries[-1].seq
-            chunks = [*self._store.read_outcomes(self.shard, after_seq, end_seq), *self._outcomes.chunks()]
-            outcomes = outcomes_between(chunks, after_seq, end_seq)
-        return LogPage(self.log.start, durable_seq, after_seq, [item.data for item in entries], outcomes)
-
-    def _seq_before(self, time_ms: int, durable_seq: int) -> int:
-        """The seq before the first entry of this time or later, found by binary search."""
-        seqs = range(self.log.start.seq + 1, durable_seq + 1)
-
-        def entry_ms(seq: int) -> int:
-            return _decode(self._store.read_log(self.shard, seq - 1, seq, 1)[0].data).unix_ms
-
-        return self.log.start.seq + bisect_left(seqs, time_ms, key=entry_ms)
-
-    def _durable_seq(self) -> int:
-        """The last committed entry that is on disk, so that it can be read."""
-        return min(self.committed.seq, self.written_seq)
+        return self.retained.read(after_seq, self.durable_seq)
 
     @property
-    def written_seq(self) -> int:
-        """The last entry that is on disk."""
-        seq = self.log.last.seq
-        if self._write is not None and self._write.entries:
-            seq = min(seq, self._write.entries[0].seq - 1)
-        if self._writing_from is not None:
-            seq = min(seq, self._writing_from - 1)
-        return seq
+    def durable_seq(self) -> int:
+        """The last committed entry that is on disk, so that it can be read."""
+        return self.writes.on_disk(self.committed.seq)
 
     @property
     def is_durable(self) -> bool:
         """Whether everything that is committed is on disk."""
-        return not self.installing and self._durable_seq() == self.committed.seq
+        return not self.installing and self.durable_seq == self.committed.seq
 
     def adopt(self, entries: list[LogEntry]) -> int:
         """Takes over entries that another node has committed. Returns ``matched``, to be sent once they are written."""
         if entries and not self.quarantined and not self.installing and entries[0].seq <= self.committed.seq + 1:
             encoded = [item.data for item in entries]
-            end = self._place(entries[0].seq - 1, list(map(_decode, encoded)), encoded)
+            end = self._place(entries[0].seq - 1, list(map(checked_entry, encoded)), encoded)
             if not self.quarantined:
                 self.matched = max(self.matched, end)
                 self._advance(end, None)
@@ -713,101 +645,26 @@ class Replica:
             self.doubt_tail(max(self.promised.epoch, position.epoch))
         self.installing = True
         self.machine.forget_messages()
-        self.install_number = number
-        self.install_position = position
-        self._install_last = self.log.last if tail else position
-        self._write = ShardWrite(
-            self.shard, install=number, promised=self.promised, entries=list(tail), commit_seq=self._install_commit_seq
+        self.install = Install(number, position, self.log.last if tail else position)
+        commit_seq = self.install.commit_seq(self.committed.seq)
+        self.writes.next = ShardWrite(
+            self.shard, install=number, promised=self.promised, entries=list(tail), commit_seq=commit_seq
         )
-
-    @property
-    def _install_commit_seq(self) -> int:
-        """A suspended replica may have committed a part of the tail."""
-        return max(self.install_position.seq, min(self.committed.seq, self._install_last.seq))
 
     def finish_install(self, machine: Machine | None) -> None:
         """The snapshot is written and loaded. A promise made meanwhile stays."""
-        position = self.install_position
-        self._load(
-            ReplicaRecord(self.shard, self.promised, self._install_commit_seq, position, position, self._install_last),
-            machine,
-        )
+        position, commit_seq = self.install.position, self.install.commit_seq(self.committed.seq)
+        self._load(ReplicaRecord(self.shard, self.promised, commit_seq, position, position, self.install.last), machine)
         self.matched = position.seq
 
-    # --- writes ----------------------------------------------------------------------------------------------------
-
-    def _pending(self) -> ShardWrite:
-        if self._write is None:
-            self._write = ShardWrite(self.shard)
-        return self._write
+    # --- checkpoints -----------------------------------------------------------------------------------------------
 
     def is_dirty(self) -> bool:
-        return self._write is not None or self.checkpoint_due
-
-    def checkpoint_can_wait(self) -> bool:
-        """Whether it only writes one small entry. Another entry or a commit notice will follow that.
-
-        A small entry may move many bytes into the outbox, so that has to be written already.
-        """
-        entries = () if self._write is None else self._write.entries
-        return (
-            len(entries) == 1
-            and len(entries[0].data) <= SMALL_ENTRY_BYTES_MAX
-            and entries[0].seq % SMALL_ENTRIES_PER_CHECK > 0
-            and not any(self.machine.unwritten_outbox_bytes())
-        )
+        return self.writes.next is not None or self.checkpoint_due
 
     @property
     def checkpoint_due(self) -> bool:
-        """Whether enough was applied since the last checkpoint to make another one.
-
-        Or the rules have changed: a restart replays from the checkpoint, so a later release need not know the old ones.
-        """
-        machine = self.machine
-        from_memory, from_rows = machine.unwritten_outbox_bytes()
-        backlog_bytes = BACKLOG_CHECKPOINT_BYTES * self._checkpoint_share
-        is_urgent = (
-            machine.upgraded
-            or self._expired_seq > self.checkpoint.seq
-            or self._outcomes.size_bytes >= OUTCOME_BYTES_MAX
-            or from_memory >= CHECKPOINT_COPIED_BYTES_MAX
-            or CHECKPOINT_COPIED_BYTES_MAX <= from_rows < DELIVERED_FIRST_BYTES
-        )
-        rows_max = CHECKPOINT_ROWS_MAX * self._checkpoint_share
-        is_routine = (
-            self._log_bytes >= CHECKPOINT_LOG_BYTES_MAX
-            or (self._log_bytes >= backlog_bytes and machine.contents_bytes >= CHECKPOINT_LOG_BYTES_MAX)
-            or (from_rows < DELIVERED_FIRST_BYTES and machine.changed_rows() >= rows_max)
-        )
-        if not ((is_urgent or is_routine) and self._may_checkpoint):
-            return False
-        return not (self.waits_for_sessions if is_urgent else self._routine_checkpoint_waits)
-
-    @property
-    def skips_periodic_checkpoint(self) -> bool:
-        """Whether it would copy much that is about to go: an undelivered outbox, or unconfirmed results."""
-        return self.machine.unwritten_outbox_bytes()[1] >= DELIVERED_FIRST_BYTES or self._routine_checkpoint_waits
-
-    @property
-    def _routine_checkpoint_waits(self) -> bool:
-        """One slow operation keeps all later results of its session, but seldom for more than seconds."""
-        is_overdue = (
-            self._log_bytes >= CHECKPOINT_OVERDUE_FACTOR * CHECKPOINT_LOG_BYTES_MAX
-            or self.machine.changed_rows() >= CHECKPOINT_OVERDUE_FACTOR * CHECKPOINT_ROWS_MAX
-        )
-        return self.waits_for_sessions if is_overdue else self._copies_more_than(ROUTINE_COPIED_BYTES_MAX)
-
-    @property
-    def waits_for_sessions(self) -> bool:
-        """Whether a checkpoint would put too many contents into the row of a session, which is encoded as a whole.
-
-        That ends when the managers confirm those results, or their sessions end. The longer the log gets meanwhile,
-        the more is allowed. So consumers cannot keep checkpoints away for ever.
-        """
-        return self._copies_more_than(CHECKPOINT_COPIED_BYTES_MAX)
-
-    def _copies_more_than(self, base_bytes: int) -> bool:
-        return self.machine.kept_results_bytes() > base_bytes + self._log_bytes // LOG_PER_COPIED_BYTE
+        return self._may_checkpoint and self.checkpoints.is_due(self.machine)
 
     @property
     def has_log_to_trim(self) -> bool:
@@ -821,23 +678,11 @@ class Replica:
     @property
     def has_contents_to_save(self) -> bool:
         """Whether a checkpoint would let more contents be released from memory."""
-        return self._may_checkpoint and self._log_bytes > SHORT_LOG_BYTES_MAX
+        return self._may_checkpoint and self.checkpoints.log_bytes > SHORT_LOG_BYTES_MAX
 
     @property
     def _may_checkpoint(self) -> bool:
         return not (self.installing or self.quarantined or self.checkpoint_waits)
-
-    def take_write(self) -> ShardWrite | None:
-        """Returns what must be written now, in one transaction with the writes of the node's other replicas."""
-        write, self._write = self._write, None
-        if write is not None and write.install is None:
-            write.commit_seq = self.committed.seq
-        self._writing_from = write.entries[0].seq if write is not None and write.entries else None
-        return write
-
-    def written(self) -> None:
-        """The last ``take_write`` is on disk."""
-        self._writing_from = None
 
     def make_checkpoint(self, *, trim_log: bool) -> None:
         """Adds a checkpoint of the applied state to the next write.
@@ -854,68 +699,31 @@ class Replica:
             if not (self.checkpoint_waits and isinstance(error, DamagedRecordError)):
                 self.suspend(str(error))
             return
-        self._note_checkpoint(self.machine.applied)
-        self._pending().checkpoint = Checkpoint(self.checkpoint, changes, self._outcomes.take())
-        pieces = self._log_segments
-        if pieces and not trim_log and pieces[-1][1] + self._log_bytes < self._log_retained_bytes // LOG_PIECES:
-            self._log_bytes += pieces.pop()[1]
-        pieces.append((self.checkpoint, self._log_bytes))
-        self._log_bytes = 0
-        kept = 0 if trim_log and self._log_segments[-1][1] > SHORT_LOG_BYTES_MAX else 1
-        self._trim(kept, forced=trim_log)
+        self.checkpoint = self.machine.applied
+        self.writes.pending().checkpoint = Checkpoint(self.checkpoint, changes, self.retained.outcomes.take())
+        self.retained.add_piece(self.checkpoint, self.checkpoints.log_bytes, frees_space=trim_log)
+        self.checkpoints.begin_at(self.checkpoint.seq)
 
     def release_log(self) -> None:
         """No copy needs the log any more. Trims it to its usual size, since an idle queue makes no checkpoint."""
-        self.log_needed_after = None
+        self.retained.needed_after = None
         if self._may_checkpoint:
-            self._trim(1, forced=False)
+            self.retained.trim(self.checkpoint)
 
     def expire_log_before(self, unix_ms: int) -> None:
         """Raises DamagedError."""
         if self.has_log_to_trim and self.machine.version >= versions.LOG_AGE:
-            self.expire_log(self._seq_before(unix_ms, self._durable_seq()))
+            self.expire_log(self.retained.seq_before(unix_ms, self.durable_seq))
 
     def expire_log(self, seq: int) -> None:
         """Deletes the committed entries up to this one. Those after the checkpoint go with the next one."""
-        self._expired_seq = max(self._expired_seq, min(seq, self.committed.seq))
+        self.retained.expired_seq = max(self.retained.expired_seq, min(seq, self.committed.seq))
         if self._may_checkpoint:
-            self._trim(1, forced=False)
-
-    def _trim(self, kept: int, *, forced: bool) -> None:
-        """``kept``: so many of the log's pieces between checkpoints stay in any case.
-
-        ``forced``: the others go even if the log is short, or a copy needs them.
-        """
-        retained = sum(size for _, size in self._log_segments)
-        while len(self._log_segments) > kept and (forced or self._may_trim(retained)):
-            position, size = self._log_segments.popleft()
-            retained -= size
-            self._pending().trim = position
-            self.log.trim(position)
-        expired_seq = min(self._expired_seq, self.checkpoint.seq)
-        if expired_seq > self.log.start.seq and self.log_needed_after is None:
-            self._pending().trim = position = self.log.at(expired_seq)
-            self.log.trim(position)
-            self._log_segments = deque(piece for piece in self._log_segments if piece[0].seq > expired_seq)
-
-    def _note_checkpoint(self, position: Position) -> None:
-        """The next one comes after half to all of CHECKPOINT_ROWS_MAX, by chance.
-
-        A node answers nobody while it writes rows. Replicas that do so at different times still have a quorum.
-        """
-        self.checkpoint = position
-        chance = crc32(f"{self._store.identity.incarnation} {position.seq}".encode())
-        self._checkpoint_share = 0.5 + chance % 101 / 200
-
-    def _may_trim(self, retained_bytes: int) -> bool:
-        """Whether the log is too long, and no copy needs its oldest piece."""
-        end, _ = self._log_segments[0]
-        needed = self.log_needed_after is not None and end.seq > self.log_needed_after
-        return retained_bytes > self._log_retained_bytes and not needed
+            self.retained.trim(self.checkpoint)
 
     def checkpoint_written(self) -> None:
         """The checkpoint is on disk: its outcomes, and contents beyond this shard's part, leave the memory."""
-        self._outcomes.written()
+        self.retained.outcomes.written()
         self.machine.checkpoint_written()
         self.release_contents()
 
@@ -956,10 +764,3 @@ class Replica:
             end,
             self._due_seq(shard_ms),
         )
-
-
-def _decode(data: bytes) -> Entry:
-    try:
-        return decode_entry(data)
-    except msgspec.MsgspecError as error:
-        raise ProtocolError(f"not an entry: {error}") from error

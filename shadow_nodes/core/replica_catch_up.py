@@ -173,8 +173,8 @@ class Copies:
 
     def installed(self, replica: Replica, number: int) -> None:
         """The snapshot is on disk. If the replica still waits for it, it can be loaded."""
-        if replica.installing and number == replica.install_number:
-            self._loads.append(SnapshotLoad(replica, number, replica.install_position))
+        if replica.installing and number == replica.install.number:
+            self._loads.append(SnapshotLoad(replica, number, replica.install.position))
 
     def take_snapshot_loads(self) -> list[SnapshotLoad]:
         loads, self._loads = self._loads, []
@@ -187,7 +187,7 @@ class Copies:
         """
         replica = load.replica
         current = self._replicas.get(replica.shard) is replica
-        return current and replica.installing and replica.install_number == load.number
+        return current and replica.installing and replica.install.number == load.number
 
     def loaded(self, load: SnapshotLoad, machine: Machine | None) -> None:
         """An ``awaited`` snapshot has been read: the replica continues from there."""
@@ -209,7 +209,7 @@ class Copies:
         if replica is not None and after_seq >= replica.log.start.seq:
             needs, until_ms = self._log_needs.setdefault(replica, {}), self._now_ms + LOG_KEPT_MS
             needs[until_ms] = min(after_seq, needs.get(until_ms, after_seq))
-            replica.log_needed_after = min(needs.values())
+            replica.retained.needed_after = min(needs.values())
 
     def tick(self, monotonic_ms: int) -> None:
         self._now_ms = monotonic_ms
@@ -217,7 +217,7 @@ class Copies:
             for until_ms in [until_ms for until_ms in needs if until_ms <= monotonic_ms]:
                 del needs[until_ms]
             if needs:
-                replica.log_needed_after = min(needs.values())
+                replica.retained.needed_after = min(needs.values())
                 continue
             del self._log_needs[replica]
             if self._replicas.get(replica.shard) is replica:

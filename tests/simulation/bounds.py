@@ -20,7 +20,7 @@ from distribution_manager.core.shard import (
     waiting_receives,
 )
 from distribution_manager.core.sharding import autoscaler
-from shadow_nodes.core import node, replica, replica_catch_up
+from shadow_nodes.core import checkpoint_policy, node, replica, replica_catch_up
 from shadow_nodes.core.machine import machine, outbox, state
 from shadow_nodes.core.machine.backlog import memory_window, paged_queue
 from shadow_nodes.core.machine.checkpoints import btree
@@ -33,7 +33,7 @@ from shadow_nodes.storage.database import packs, sqlite, transaction
 from shadow_nodes.storage.log import segments
 
 PLACES: dict[str, list[tuple[Any, str]]] = {
-    "checkpoint_rows": [(replica, "CHECKPOINT_ROWS_MAX")],
+    "checkpoint_rows": [(checkpoint_policy, "CHECKPOINT_ROWS_MAX")],
     "window_bytes": [(replication_and_commit, "WINDOW_BYTES_MAX"), (replication_and_commit, "AWAY_WINDOW_BYTES_MAX")],
     "flight_bytes": [(congestion_window, f"SIZE_BYTES_{which}") for which in ("MIN", "INITIAL", "MAX")],
     "round_cost": [(cpu_scheduler, "ROUND_COST")],

@@ -10,7 +10,7 @@ DELEGATION_MUTATIONS = (
     Mutation(
         "delegated: the node answers before its write",
         f"{NODE}/delegated_commits.py",
-        "if message.seq > max(replica.written_seq, replica.committed.seq):",
+        "if message.seq > max(replica.writes.on_disk(replica.log.last.seq), replica.committed.seq):",
         "if False:",
     ),
     Mutation(

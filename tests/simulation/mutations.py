@@ -30,7 +30,7 @@ MUTATIONS = (
     Mutation(
         "a repeated send is throttled", f"{MANAGER}/routing/flow_control.py", "not request.repeated and ", "", "swarm"
     ),
-    Mutation("fence not persisted", f"{NODE}/replica.py", "            self._pending().promised = token\n", ""),
+    Mutation("fence not persisted", f"{NODE}/replica.py", "            self.writes.pending().promised = token\n", ""),
     Mutation(
         "ack before fsync",
         f"{NODE}/node.py",

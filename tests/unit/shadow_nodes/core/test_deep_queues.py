@@ -114,7 +114,7 @@ def test_the_log_is_kept_while_another_node_copies(node: Node) -> None:
         fill(node, 2_000)
         return node.log_start() > 0
 
-    node.core.replicas[SHARD]._log_retained_bytes = 0
+    node.core.replicas[SHARD].retained._bytes_max = 0
     node.core.copies.keep_log(SHARD, 0)
     assert not trims_after(LOG_KEPT_MS - 1)
     assert node.core.log_for(SHARD, 0)
@@ -123,7 +123,7 @@ def test_the_log_is_kept_while_another_node_copies(node: Node) -> None:
 
 
 def test_the_log_that_a_copy_has_needed_goes_although_the_queue_is_idle(node: Node) -> None:
-    node.core.replicas[SHARD]._log_retained_bytes = 0
+    node.core.replicas[SHARD].retained._bytes_max = 0
     node.core.copies.keep_log(SHARD, 0)
     fill(node, 4_000)
     node.core.tick(Now(NOW.monotonic_ms + LOG_KEPT_MS + 1, NOW.clock_ms))
@@ -136,7 +136,7 @@ def test_the_log_that_a_copy_has_needed_goes_although_the_queue_is_idle(node: No
 def test_copies_that_fail_again_and_again_do_not_keep_the_log_for_ever(node: Node) -> None:
     """The other node may have too little disk or memory. Each attempt needs only the log after its own snapshot."""
     replica = node.core.replicas[SHARD]
-    replica._log_retained_bytes = 0
+    replica.retained._bytes_max = 0
     fill(node, 2_000)
     snapshots = []
     for attempt in range(4):

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from shadow_nodes.core import replica as replica_module
+from shadow_nodes.core import checkpoint_policy
 from shadow_nodes.core.machine.checkpoints.rows import Kind
 from shadow_nodes.core.node import NodeConfig, NodeCore
-from shadow_nodes.core.replica import SHORT_LOG_BYTES_MAX
+from shadow_nodes.core.retained_log import SHORT_LOG_BYTES_MAX
 from shadow_nodes.core.store_interface import ShardWrite
 from shadowq.now import Now
 from shadowq.protocol.commands import (
@@ -159,7 +159,7 @@ def test_space_is_freed_for_one_shard_at_a_time() -> None:
 
 def test_a_batch_has_one_checkpoint_at_most(monkeypatch: pytest.MonkeyPatch) -> None:
     node = Node()
-    monkeypatch.setattr(replica_module, "CHECKPOINT_ROWS_MAX", 1)
+    monkeypatch.setattr(checkpoint_policy, "CHECKPOINT_ROWS_MAX", 1)
     node.do(Send([Content(BODY)]))
     node.do(Send([Content(BODY)]), OTHER)
     checkpoints = [[write.checkpoint is not None for write in node.write()] for _ in range(3)]

@@ -46,7 +46,7 @@ def test_changed_shards_get_checkpoints_in_turns() -> None:
             node.core.room.make_checkpoint(node.core.store)
         saved += [shard for shard, replica in node.core.replicas.items() if not replica.has_unsaved_messages]
     assert saved == [SHARD, OTHER] * 3
-    assert len(node.core.replicas[SHARD]._log_segments) == 1
+    assert len(node.core.replicas[SHARD].retained._pieces) == 1
 
 
 def test_an_erased_replica_does_not_count() -> None:

@@ -11,12 +11,13 @@ from typing import Any
 
 import pytest
 
+from shadow_nodes.core import checkpoint_policy
 from shadow_nodes.core import node as node_module
-from shadow_nodes.core import replica as replica_module
 from shadow_nodes.core.machine import Machine, machine, outbox, state
 from shadow_nodes.core.machine.backlog import message_table
 from shadow_nodes.core.memory_budget import UNWRITTEN_BYTES_MIN, MemoryBudget, needed_bytes
 from shadow_nodes.core.node import NodeConfig, NodeCore
+from shadow_nodes.core.replica import Replica
 from shadow_nodes.storage import chunks, log_store
 from shadow_nodes.storage.encrypted_store import EncryptedStore
 from shadowq.now import Now
@@ -83,8 +84,8 @@ def scaled_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
         (node_module, "RESULTS_BYTES_MAX"),
         (node_module, "TURN_OUTBOX_BYTES_MAX"),
         (node_module, "TURN_RESULTS_BYTES_MAX"),
-        (replica_module, "CHECKPOINT_COPIED_BYTES_MAX"),
-        (replica_module, "DELIVERED_FIRST_BYTES"),
+        (checkpoint_policy, "CHECKPOINT_COPIED_BYTES_MAX"),
+        (checkpoint_policy, "DELIVERED_FIRST_BYTES"),
         (state, "MOVED_PER_ENTRY_BYTES_MAX"),
     ]:
         monkeypatch.setattr(module, name, getattr(module, name) // SCALE)
@@ -109,7 +110,7 @@ class Node:
         return Now(self.now_ms, self.now_ms)
 
     @property
-    def replica(self) -> replica_module.Replica:
+    def replica(self) -> Replica:
         return self.core.replicas[SHARD]
 
     def do(self, *commands: Command) -> None:
@@ -438,7 +439,7 @@ def test_a_due_checkpoint_copies_deleted_messages_only_when_it_is_overdue(
     node: Node, monkeypatch: pytest.MonkeyPatch, count: int, body_bytes: int, is_confirmed: bool
 ) -> None:
     """A message has two rows."""
-    monkeypatch.setattr(replica_module, "CHECKPOINT_LOG_BYTES_MAX", MIB)
+    monkeypatch.setattr(checkpoint_policy, "CHECKPOINT_LOG_BYTES_MAX", MIB)
     bodies, enough = [letter * 150 * KIB for letter in "abc"], Send([Content("x" * body_bytes)] * count)
     node.do(Upgrade(3), Configure(Settings(1)), Send([Content(body) for body in bodies]))
     receive = node.counter + 1
@@ -473,7 +474,7 @@ def test_a_checkpoint_that_was_put_off_fits_into_the_reserve(tmp_path: Path, mon
         node.restart()
         node.do(Upgrade(NEWEST), Configure(Settings(1)), Send([Content("x" * MIB)] * 3))
         node.do(Receive(10), Delete([(key, 1) for key in KEYS[:3]]))
-        for _ in range(CHECKPOINT_OVERDUE_FACTOR * replica_module.CHECKPOINT_LOG_BYTES_MAX // MIB - 4):
+        for _ in range(CHECKPOINT_OVERDUE_FACTOR * checkpoint_policy.CHECKPOINT_LOG_BYTES_MAX // MIB - 4):
             node.do(Send([Content("x" * size_bytes) for size_bytes in (KIB, KIB, MIB)]))
         assert node.replica.checkpoint == LOG_START
         ballast = fill(disk)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from shadow_nodes.core import logged_outcomes, replica
+from shadow_nodes.core import checkpoint_policy, logged_outcomes
 from shadow_nodes.core.async_losses import Losses
 from shadow_nodes.core.replica import Replica
 from shadow_nodes.core.store_interface import ReplicaRecord, Store
@@ -62,10 +62,10 @@ class Shard:
     def write(self) -> None:
         if self.replica.checkpoint_due:
             self.replica.make_checkpoint(trim_log=False)
-        write = self.replica.take_write()
+        write = self.replica.writes.take(self.replica.committed.seq)
         if write is not None:
             self.store.write([write])
-            self.replica.written()
+            self.replica.writes.written()
             if write.checkpoint is not None:
                 self.replica.checkpoint_written()
 
@@ -74,7 +74,7 @@ class Shard:
         self.replica = Replica(record, self.store, LOG_BYTES, Losses("n"))
 
     def page(self, after_seq: int = 0, since_ms: int | None = None) -> LogPage:
-        return self.replica.read_page(after_seq, since_ms)
+        return self.replica.retained.read_page(after_seq, since_ms, self.replica.durable_seq)
 
     def outcomes(self) -> dict[int, list[tuple[int, OperationOutcome]]]:
         return dict(self.page().outcomes)
@@ -121,7 +121,7 @@ def test_outcomes_are_the_same_after_a_restart(shard: Shard) -> None:
 
 
 def test_outcomes_are_written_with_a_checkpoint(shard: Shard, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(replica, "CHECKPOINT_ROWS_MAX", 4)
+    monkeypatch.setattr(checkpoint_policy, "CHECKPOINT_ROWS_MAX", 4)
     monkeypatch.setattr(logged_outcomes, "OUTCOME_CHUNK_BYTES", 1)
     expected = apply_examples(shard)
     assert shard.store.read_outcomes(SHARD, 0, shard.seq), "the checkpoints have written some"
@@ -133,19 +133,19 @@ def test_outcomes_are_written_with_a_checkpoint(shard: Shard, monkeypatch: pytes
 def test_outcomes_can_be_read_while_their_checkpoint_is_written(shard: Shard) -> None:
     expected = apply_examples(shard)
     shard.replica.make_checkpoint(trim_log=False)
-    write = shard.replica.take_write()
+    write = shard.replica.writes.take(shard.replica.committed.seq)
     assert write is not None
     assert write.checkpoint is not None
     assert shard.outcomes() == expected
     shard.store.write([write])
-    shard.replica.written()
+    shard.replica.writes.written()
     shard.replica.checkpoint_written()
     assert shard.outcomes() == expected
 
 
 def test_outcomes_are_deleted_with_their_entries(shard: Shard, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(replica, "CHECKPOINT_ROWS_MAX", 1)
-    shard.replica._log_retained_bytes = 200
+    monkeypatch.setattr(checkpoint_policy, "CHECKPOINT_ROWS_MAX", 1)
+    shard.replica.retained._bytes_max = 200
     for _ in range(30):
         shard.do(Send([Content("x" * 20)]))
         shard.do(Receive(1))
@@ -159,10 +159,10 @@ def test_outcomes_are_deleted_with_their_entries(shard: Shard, monkeypatch: pyte
 
 def test_many_outcomes_make_a_checkpoint_due(shard: Shard, monkeypatch: pytest.MonkeyPatch) -> None:
     """Until then they take memory. A queue that is always empty changes too few rows to need a checkpoint."""
-    monkeypatch.setattr(replica, "OUTCOME_BYTES_MAX", 200)
+    monkeypatch.setattr(checkpoint_policy, "OUTCOME_BYTES_MAX", 200)
     for _ in range(60):
         shard.do(Receive(1))
-    assert shard.replica._outcomes.size_bytes < 200
+    assert shard.replica.retained.outcomes.size_bytes < 200
     assert shard.store.read_outcomes(SHARD, 0, shard.seq)
     assert len(shard.outcomes()) == 60
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from shadow_nodes.core import checkpoint_scheduler, replica
-from shadow_nodes.core.replica import SMALL_ENTRIES_PER_CHECK, SMALL_ENTRY_BYTES_MAX
+from shadow_nodes.core import checkpoint_policy, checkpoint_scheduler
+from shadow_nodes.core.checkpoint_scheduler import SMALL_ENTRIES_PER_CHECK, SMALL_ENTRY_BYTES_MAX
 from shadow_nodes.core.shard_clock import ShardClock
 from shadowq.now import Now
 from shadowq.protocol.commands import Content, Redrive, Send
@@ -15,7 +15,7 @@ from tests.unit.shadow_nodes.core.test_disk_nearly_full import NOW, SHARD, TOKEN
 def node(monkeypatch):
     """Every batch counts as one of many shards, and every entry makes a checkpoint due."""
     monkeypatch.setattr(checkpoint_scheduler, "ALL_CHECKED_SHARDS_MAX", 0)
-    monkeypatch.setattr(replica, "CHECKPOINT_ROWS_MAX", 1)
+    monkeypatch.setattr(checkpoint_policy, "CHECKPOINT_ROWS_MAX", 1)
     return Node()
 
 
@@ -49,7 +49,7 @@ def test_no_checkpoint_waits_if_small_entries_fill_the_outbox(node, monkeypatch)
     body_bytes = 100_000
     for _ in range(SMALL_ENTRIES_PER_CHECK):
         checkpoints_after(node, "x" * body_bytes)
-    monkeypatch.setattr(replica, "CHECKPOINT_COPIED_BYTES_MAX", body_bytes)
+    monkeypatch.setattr(checkpoint_policy, "CHECKPOINT_COPIED_BYTES_MAX", body_bytes)
     for _ in range(SMALL_ENTRIES_PER_CHECK):
         node.do(Redrive(task="t", target="other", max_messages=1))
         assert body_bytes <= sum(node.core.replicas[SHARD].machine.unwritten_outbox_bytes()) < 2 * body_bytes

@@ -15,7 +15,7 @@ def test_an_upgrade_leads_to_a_checkpoint_and_the_log_before_it_stays(former: in
     node.do(Upgrade(former))
     node.send(2)
     node.write()
-    before = node.core.replicas[SHARD].read_page(0, None)
+    before = node.core.page_for(SHARD, 0, None)
     node.do(Upgrade(versions.NEWEST))
     node.write()
     node.send(2)
@@ -24,7 +24,7 @@ def test_an_upgrade_leads_to_a_checkpoint_and_the_log_before_it_stays(former: in
     assert (replica.checkpoint.seq, replica.machine.version) == (4, versions.NEWEST)
     assert not replica.checkpoint_due
     assert len(before.entries) == 3
-    assert replica.read_page(0, None).entries[:3] == before.entries
+    assert node.core.page_for(SHARD, 0, None).entries[:3] == before.entries
 
 
 def test_a_new_shard_needs_no_checkpoint_for_that() -> None:

@@ -8,7 +8,7 @@ from distribution_manager.core.cluster.manager_messages import Handoff, Verdict
 from distribution_manager.core.limits import AHEAD_MS_MAX, HANDOFF_PAUSE_MS, QUORUM_HEARD_MS_MAX
 from distribution_manager.core.placement import handoff
 from distribution_manager.core.shard import async_acks, replication_and_commit
-from shadow_nodes.core import replica
+from shadow_nodes.core import checkpoint_policy
 from shadowq.protocol.commands import Content, Offer, Receive, Refusal, Refused, Send, Submit
 from shadowq.protocol.node_messages import Append
 from tests.cluster.cluster import SHARD
@@ -157,9 +157,9 @@ def test_the_loss_of_a_region_is_counted_when_its_node_returns(
         monkeypatch.setattr(
             replication_and_commit, "_KEPT_BYTES_MAX", dict.fromkeys(replication_and_commit._KEPT_BYTES_MAX, 0)
         )
-        monkeypatch.setattr(replica, "CHECKPOINT_ROWS_MAX", 1)
+        monkeypatch.setattr(checkpoint_policy, "CHECKPOINT_ROWS_MAX", 1)
         for node in "bc":
-            world.nodes[node].core.replicas[SHARD]._log_retained_bytes = 0
+            world.nodes[node].core.replicas[SHARD].retained._bytes_max = 0
     assert world.take("m2", 10) == ["kept"]
     for _ in range(3):
         world.give("m2", "later")

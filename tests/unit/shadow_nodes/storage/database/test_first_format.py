@@ -120,7 +120,7 @@ def write(tree: Path, data: Path, histories: int) -> Written:
 
 
 def contents(replica: Replica) -> dict[str, Any]:
-    state, page = replica.machine._state, replica.read_page(0, None)
+    state, page = replica.machine._state, replica.retained.read_page(0, None, replica.durable_seq)
     outcomes, logged = dict(page.outcomes), []
     for entry in map(decode_entry, page.entries):
         (record,) = records(LoggedEntry(entry, dict(outcomes.get(entry.seq, ())), {}), fifo=False, bodies=False)
