@@ -708,7 +708,7 @@ class ManagerCore:
             owner = self.ownership.owners.get(shard)
             if owner is not None:
                 if owner.leader is not None:
-                    owner.leader.configure()
+                    owner.leader.configuration.update()
                     self._autoscaler.consider(shard)
                 self.env.wake(owner.shard, self.env.now.monotonic_ms)
 

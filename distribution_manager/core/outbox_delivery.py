@@ -73,7 +73,8 @@ class _Delivery:
                 self._send(name, target, part)
             elif dropped:
                 self._confirm_absence(name, unlisted)
-            elif self._leader.version < versions.DEAD_LETTER_RETARGETING:  # its log cannot have a new target
+            elif self._leader.configuration.version < versions.DEAD_LETTER_RETARGETING:
+                # its log cannot have a new target
                 if _may_return_unasked(part, self._source) and not self._env.directory.age_ms:
                     self._send(name, self._source, part)
             elif instead := _target_instead(part, self._source):

@@ -254,7 +254,7 @@ MUTATIONS = (
     Mutation(
         "empty answers are not confirmed",
         f"{MANAGER}/shard/leader.py",
-        "        self._read_index.waiting += self._receives.give_up(self._env.now.monotonic_ms, now_ms)\n",
+        "        self.read_index.waiting += self._receives.give_up(self._env.now.monotonic_ms, now_ms)\n",
         "        for request in self._receives.give_up(self._env.now.monotonic_ms, now_ms):\n"
         "            request.finish(Verdict.DONE, Batch([]), None)\n",
         "deserters",

@@ -576,7 +576,7 @@ class WatchedLeader(leader_module.Leader):
             return
         checks_ms = (at_ms for at_ms, _, target in timers._heap if target == self._results._wake_if_needed)
         needs_alarm = self._results.waiting and not any(at_ms <= now_ms + STALL_MS for at_ms in checks_ms)
-        waits = self._sequencer.waiting or needs_alarm or self._read_index.under_way
+        waits = self._sequencer.waiting or needs_alarm or self.read_index.under_way
         if waits or self.replication.awaits_follower:
             alarm = timers._alarms.get(self.shard)
             assert alarm is not None, "an owner waits without an alarm"

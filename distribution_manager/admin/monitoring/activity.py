@@ -187,12 +187,12 @@ class ActivityApi(Handlers):
             row: Contents = {
                 "depth": leader.summary.held + leader.summary.outbox,
                 "in_flight": leader.summary.in_flight,
-                "oldest_s": leader.oldest_age_ms() / 1000,
+                "oldest_s": leader.summaries.oldest_age_ms() / 1000,
             }
             if queue.shards > 1:
                 row["shards_counted"] = int(shard in queue.live_shards)
             rows[queue.name] = _added(rows.get(queue.name), row)
-            if leader.summary_is_outdated:
+            if leader.summaries.is_outdated:
                 leader.renew_summary()
         return rows
 
@@ -203,7 +203,7 @@ class ActivityApi(Handlers):
             for owner in owners:
                 if owner.leader is not None and owner.leader.summary is not None:
                     heappushpop(deepest, (owner.leader.summary.held + owner.leader.summary.outbox, owner.shard))
-                    heappushpop(oldest, (owner.leader.oldest_age_ms(), owner.shard))
+                    heappushpop(oldest, (owner.leader.summaries.oldest_age_ms(), owner.shard))
         return {shard for _, shard in deepest + oldest if shard}
 
 

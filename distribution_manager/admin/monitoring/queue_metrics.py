@@ -240,8 +240,8 @@ class QueueMetrics:
             messages.add(f'{queue},state="blocked"', summary.blocked)
             if summary.outbox:
                 outbox.add(queue, summary.outbox)
-                stalled.add(queue, leader.outbox_stalled_ms() / 1000)
-            ages.add(queue, leader.oldest_age_ms() / 1000)
+                stalled.add(queue, leader.housekeeping.outbox_stalled_ms() / 1000)
+            ages.add(queue, leader.summaries.oldest_age_ms() / 1000)
             dead_letters.add(queue, summary.dead_letters)
             sent.add(queue, owner.traffic.messages_total)
             epochs.add(queue, leader.record.epoch)
@@ -257,7 +257,7 @@ class QueueMetrics:
 
     def _renew_summary(self, leader: Leader) -> None:
         """Messages may have become visible again since the last summary. Then the next page has a newer one."""
-        if leader.summary_is_outdated:
+        if leader.summaries.is_outdated:
             self._driver.enter()
             leader.renew_summary()
 
@@ -287,7 +287,8 @@ class QueueMetrics:
 
 def _importance(leader: Leader, owner: ShardOwner) -> int:
     """The longest wait decides; between queues without messages, the number of those that were sent."""
-    return _rank(max(leader.oldest_age_ms(), leader.outbox_stalled_ms()), owner.traffic.messages_total)
+    waited_ms = max(leader.summaries.oldest_age_ms(), leader.housekeeping.outbox_stalled_ms())
+    return _rank(waited_ms, owner.traffic.messages_total)
 
 
 def _rank(first: int, second: int) -> int:

@@ -77,7 +77,7 @@ class Growth:
         due = [
             queue_id_of(leader.shard)
             for leader in self._ownership.some_leaders(self._scan)
-            if not leader.queue_record_is_outdated and self.is_due(leader.shard, leader.record)
+            if not leader.configuration.is_outdated and self.is_due(leader.shard, leader.record)
         ]
         if due:
             self._raising = True

@@ -45,7 +45,7 @@ class Handoffs:
         if leader.record.primary == node:
             self.record_changed(shard, leader.record)
         else:
-            leader.want_primary(node, until_ms, cause)
+            leader.membership.want_primary(node, until_ms, cause)
         return ""
 
     def record_changed(self, shard: ShardKey, record: ShardRecord) -> None:

@@ -1,7 +1,8 @@
 """Puts a queue's record back if etcd has an older one than the queue's log, as after a restore from a backup.
 
-Model: an owner does not configure its queue by a record that is older than the one in its log (shard/leader.py). Here
-such queues are found, a few at a time. A replica tells what its log has. That goes into etcd, with a greater version.
+Model: an owner does not configure its queue by a record that is older than the one in its log
+(shard/logged_configuration.py). Here such queues are found, a few at a time. A replica tells what its log has. That
+goes into etcd, with a greater version.
 Invariant: a queue never gets attributes back that somebody has changed. With a former, shorter retention period, its
 messages would expire at once. Versions decide, not clocks, which may have been wrong. So an older record must not be
 changed until then (metadata/queue_transactions.py): the change would be lost.
@@ -39,7 +40,7 @@ class QueueRecords:
 
     def tick(self) -> None:
         for leader in self._ownership.some_leaders(self._scan):
-            if leader.queue_record_is_outdated:
+            if leader.configuration.is_outdated:
                 self._env.send(leader.replication.acting, Inspect(INSPECT_REQUEST, [leader.shard], queue=True))
 
     def hear(self, message: Inspected) -> None:

@@ -89,6 +89,7 @@ class Housekeeping:
             self._first = number, self._env.now.monotonic_ms
 
     def outbox_stalled_ms(self) -> int:
+        """For how long this owner has seen the same message at the front of the outbox."""
         return 0 if self._first is None else self._env.now.monotonic_ms - self._first[1]
 
     def next_ms(self, summary: Summary, now_ms: int) -> float:

@@ -29,45 +29,36 @@ from distribution_manager.core.failover.evidence import has_no_vote
 from distribution_manager.core.failover.succession import holder_of
 from distribution_manager.core.limits import (
     CLOCK_DOUBT_TIMEOUT_MS,
-    COMMIT_NOTICE_MS,
     HANDOFF_PAUSE_MS,
-    OUTBOX_MESSAGES_MAX,
     PROMOTE_AFTER_MS,
     RESULT_BOUND_MS,
-    SUMMARY_AGE_MS,
-    SUMMARY_AGE_MS_MAX,
-    SUMMARY_MESSAGES_MIN,
-    TAKEN_WITHOUT_MEMORY_MAX,
     TAKEOVER_RETRY_MS,
 )
-from distribution_manager.core.queue_config.queue_attributes import settings_of
-from distribution_manager.core.queue_config.shard_layout import record_for_log
 from distribution_manager.core.routing.request import Request, if_it_names_shards
 from distribution_manager.core.shard.ack_latency import AckLatencies
 from distribution_manager.core.shard.async_acks import AsyncAcks
 from distribution_manager.core.shard.housekeeping import Housekeeping
+from distribution_manager.core.shard.logged_configuration import LoggedConfiguration
 from distribution_manager.core.shard.membership_changes import Deposed, Membership, RecordChange
 from distribution_manager.core.shard.membership_steps import MembershipStep
 from distribution_manager.core.shard.read_index import ReadIndex
 from distribution_manager.core.shard.ready_watchers import Watchers
 from distribution_manager.core.shard.replication_and_commit import Replication
 from distribution_manager.core.shard.results import Results
-from distribution_manager.core.shard.schedule_runs import ScheduleRuns
 from distribution_manager.core.shard.sequencer import Sequencer, UnderWay
+from distribution_manager.core.shard.summaries import Summaries
 from distribution_manager.core.shard.takeover import Takeover
 from distribution_manager.core.shard.traffic import Traffic
 from distribution_manager.core.shard.waiting_receives import WaitingReceives
 from shadowq.protocol import versions
 from shadowq.protocol.commands import (
     ANSWERED_BY_COMMIT,
-    NO_QUEUE_RECORD,
     Batch,
     Command,
     Configure,
     Note,
     Open,
     Purge,
-    QueueRecord,
     Receive,
     Seal,
     Settle,
@@ -125,7 +116,7 @@ class Leader:
         self.replication.clock_offset_ms = self._sequencer.clock_offset_ms
         self._receives = WaitingReceives()
         self._watchers: Watchers | None = None
-        self._read_index = ReadIndex(env)
+        self.read_index = ReadIndex(env, self.shard)
         self._results = Results(
             env,
             self.replication,
@@ -137,15 +128,11 @@ class Leader:
         self.membership = Membership(
             env, self.replication, self._sequencer, takeover.record, takeover.revision, predecessor=takeover.predecessor
         )
-        self._settings = settings_of(metadata, self.shard)
-        self.version = env.version
-        """The version by whose rules the next entry is applied."""
-        self._logged_queue_version = takeover.log.queue_version
+        self.configuration = LoggedConfiguration(env, self.shard, self._sequencer, metadata, takeover.log.queue_version)
         self.housekeeping = Housekeeping(env, self._sequencer, self._results, fifo=metadata.fifo)
-        self._schedule_runs = ScheduleRuns(self._sequencer, metadata) if self._settings.schedules else None
-        self._summarized_ms = 0
-        self._unsummarized_seq = 0
-        """The last commit whose notice has asked for no summary."""
+        self.summaries = Summaries(
+            env, self.replication, self._sequencer, self._receives, self._results, fifo=metadata.fifo
+        )
         self._clock_doubts: set[str] = set()
         self._opening_seq = self.replication.last.seq + 1
 
@@ -154,10 +141,7 @@ class Leader:
         record, sequencer = self.record, self._sequencer
         members = self.membership.to_log()
         sequencer.add(Open(self._env.me.manager, cause, record.primary, record.nodes, record.version, members))
-        if self.version >= versions.LOGGED_UPGRADES:
-            sequencer.add(Upgrade(self.version))
-        if not self.queue_record_is_outdated:
-            sequencer.add(Configure(self._settings, self._queue_to_log(metadata)))
+        self.configuration.open(metadata)
         seq, commands = sequencer.append(self.replication, [])
         self._receives.sequenced(seq, commands)
         for node in takeover.still_fenced:
@@ -205,7 +189,7 @@ class Leader:
             if self._sequencer.early_acks and self.is_ahead:
                 self._sequencer.early_acks.hold(request)
             else:
-                self._read_index.waiting.append(request)
+                self.read_index.waiting.append(request)
         elif type(request.command) is Receive and not (request.is_first_attempt or request.repeated):
             self._receives.park(request, self.replication.last.seq)
         elif type(request.command) is Watch:
@@ -222,7 +206,7 @@ class Leader:
         return [
             *self._sequencer.drain(),
             *self._receives.drain(),
-            *self._read_index.drain(),
+            *self.read_index.drain(),
             *self._results.drain(),
             *(self._watchers.waiting if self._watchers else ()),
             *(self._sequencer.early_acks.drain() if self._sequencer.early_acks else ()),
@@ -246,38 +230,6 @@ class Leader:
         self._sequencer.add(command)
         self._env.flush_soon(self.shard)
 
-    def configure(self) -> None:
-        """Puts changed settings of the queue, and a newer version of the cluster, into the log."""
-        metadata = self._env.directory.metadata(self.shard)
-        if metadata is not None and self.serving:
-            if self._env.version > self.version:
-                self.version = self._env.version
-                self.log(Upgrade(self.version))
-                self._env.wake(self.shard, self._env.now.monotonic_ms)  # the replica set may be settled now
-            if self.queue_record_is_outdated:
-                return
-            settings, queue = settings_of(metadata, self.shard), self._queue_to_log(metadata)
-            if settings != self._settings or queue.version:
-                self._settings = settings
-                self._schedule_runs = ScheduleRuns(self._sequencer, metadata) if settings.schedules else None
-                self.log(Configure(settings, queue))
-
-    @property
-    def queue_record_is_outdated(self) -> bool:
-        """Whether the log has a newer record of the queue than this manager knows. It is then not used.
-
-        This manager may hear of it late; or etcd was restored from a backup (recovery/stale_queue_records.py).
-        """
-        metadata = self._env.directory.metadata(self.shard)
-        return metadata is not None and metadata.version < self._logged_queue_version
-
-    def _queue_to_log(self, metadata: QueueMetadata) -> QueueRecord:
-        """The queue's record, if the log may lack it: a restored etcd may lose it (recovery/unlisted_queues.py)."""
-        if self.version < versions.LOGGED_QUEUE_RECORDS or metadata.version <= self._logged_queue_version:
-            return NO_QUEUE_RECORD
-        self._logged_queue_version = metadata.version
-        return record_for_log(metadata, self.shard)
-
     @property
     def unix_time_was_set(self) -> bool:
         return self._sequencer.unix_time_was_set
@@ -290,7 +242,7 @@ class Leader:
     @property
     def unix_ms(self) -> int:
         """Unix time, as the shard's log has it; 0 in version 1, whose clocks are not set."""
-        return 0 if self.version < versions.SHARD_TIME else self._sequencer.now_ms() + self.unix_offset_ms
+        return 0 if self.configuration.version < versions.SHARD_TIME else self._sequencer.now_ms() + self.unix_offset_ms
 
     def outbox_delivered(self, settle: Settle) -> None:
         """The first messages of the outbox are in the logs of their queues, or get another target."""
@@ -306,36 +258,6 @@ class Leader:
     def summary(self) -> Summary | None:
         """The newest that this owner has."""
         return self._receives.summary
-
-    @property
-    def outbox_is_full(self) -> bool:
-        """Whether copies or notices pile up, because another queue takes them too slowly."""
-        summary = self._receives.summary
-        return summary is not None and summary.passes_on and summary.outbox >= OUTBOX_MESSAGES_MAX
-
-    def receive_takes_too_much_memory(self) -> bool:
-        """Whether a receive would bring messages of a deep queue into a memory that is full."""
-        summary = self._receives.summary
-        if summary is None or not summary.tail:
-            return False
-        # a FIFO queue's window does not grow with its messages in flight
-        taken = summary.outbox + (0 if self._settings.fifo else summary.in_flight)
-        return taken >= TAKEN_WITHOUT_MEMORY_MAX and self._env.links.lacks_memory(self.record)
-
-    def outbox_stalled_ms(self) -> int:
-        """For how long this owner has seen the same message at the front of the outbox."""
-        return self.housekeeping.outbox_stalled_ms()
-
-    def oldest_age_ms(self) -> int:
-        """The age of the oldest message; 0 if there is none."""
-        summary = self._receives.summary
-        return max(0, self._sequencer.now_ms() - summary.oldest_ms) if summary and summary.oldest_ms else 0
-
-    @property
-    def summary_is_outdated(self) -> bool:
-        """Whether messages have become visible since the summary, just because time has passed."""
-        summary = self._receives.summary
-        return summary is not None and 0 < summary.next_ready_ms <= self._sequencer.now_ms()
 
     def renew_summary(self) -> None:
         if self.serving and not self.deposed:
@@ -420,12 +342,7 @@ class Leader:
         """Whether a flush may find work after a commit. With many queues it seldom does."""
         sequencer = self._sequencer
         has_work = sequencer.waiting or sequencer.internal or sequencer.early_acks or self._watchers
-        return bool(has_work) or self._waits_for_results()
-
-    def _waits_for_results(self) -> bool:
-        """Whether the acting replica has to learn of each commit at once."""
-        summary = self._receives.summary
-        return self._results.waiting or bool(self._receives.parked) or (summary is not None and summary.passes_on)
+        return bool(has_work) or self.summaries.are_awaited()
 
     def _gap(self, node: str, message: Gap) -> None:
         self.replication.gap(node, message)
@@ -489,7 +406,7 @@ class Leader:
     def _summarized(self, node: str, summary: Summary) -> None:
         if self._results.bypassed and self.is_current_voter(node):
             self._results.heard(node)  # it was only slow; in an idle queue, no Appended will show that
-        self._summarized_ms = self._env.now.monotonic_ms
+        self.summaries.heard_ms = self._env.now.monotonic_ms
         self.housekeeping.summarized(summary)
         if self._sequencer.early_acks is not None:
             self._sequencer.early_acks.summary = self._receives.summary or summary
@@ -500,7 +417,7 @@ class Leader:
             self._inherit_fences(node, summary)
             took_ms = self._env.now.monotonic_ms - self._began_ms
             self._env.report(Serving(self.shard, self.record, took_ms))
-            self.configure()
+            self.configuration.update()
         if summary.sealed:
             self._env.sealed.add(self.shard)
         if summary.sealed and not self._sequencer.sealed:
@@ -526,7 +443,7 @@ class Leader:
             self._sequencer.delegations.send(env, self.replication)
         if self.membership.awaits(commit_seq):
             env.wake(self.shard, now_ms)
-        without_result = _WITHOUT_RESULT_FIFO if self._settings.fifo else _WITHOUT_RESULT
+        without_result = _WITHOUT_RESULT_FIFO if self.configuration.settings.fifo else _WITHOUT_RESULT
         for item in self._sequencer.committed(commit_seq):
             env.on_commit(len(item.requests), now_ms - item.since_ms)
             if self.ack_latencies is not None:
@@ -540,21 +457,13 @@ class Leader:
             if awaited:
                 self._results.wait_for(item.seq, awaited)
         if self._sequencer.early_acks is not None:
-            self._read_index.waiting += self._sequencer.early_acks.committed(commit_seq)
+            self.read_index.waiting += self._sequencer.early_acks.committed(commit_seq)
 
     # --- read index ------------------------------------------------------------------------------------------------
 
-    def begin_read_index(self, number: int) -> None:
-        self._read_index.begin(number)
-        self._env.wake(self.shard, self._env.now.monotonic_ms + RESULT_BOUND_MS)
-
-    def repeat_read_index(self) -> None:
-        """A new link has missed the present round, and may break again before the round is overdue."""
-        self._read_index.chase(0)
-
     def confirmed_read_index(self, number: int, node: str) -> None:
         """A node has confirmed our token in this round."""
-        confirmed = self._read_index.vote(number, node, self.replication)
+        confirmed = self.read_index.vote(number, node, self.replication)
         if not confirmed:
             return
         for request in confirmed:
@@ -585,40 +494,13 @@ class Leader:
                 self._sequence()
             if self._watchers:
                 self._attend_watchers(self._watchers)
-        waits = not self.serving or self._waits_for_results()
-        replication.stream(wants_results=waits or self._needs_summary(is_streaming=True))
+        waits = not self.serving or self.summaries.are_awaited()
+        replication.stream(wants_results=waits or self.summaries.is_one_needed(is_streaming=True))
         if waits:
             replication.send_commit(replication.acting)
         if waits or self._sequencer.waiting or sets_alarm:
             self._set_alarm()
-        return self.serving and self._read_index.wanted
-
-    def _needs_summary(self, *, is_streaming: bool = False) -> bool:
-        """The effect of plain sends is known without one. After the last commit, its notice sees to one.
-
-        ``is_streaming``: another commit will follow. A receive's result brings a summary, and a delete's can wait.
-        """
-        sequencer, summary = self._sequencer, self._receives.summary
-        if summary is None or summary.seq < sequencer.only_messages_after or summary.layout or sequencer.early_acks:
-            return True
-        age_ms = self._env.now.monotonic_ms - self._summarized_ms
-        if summary.seq < sequencer.only_sends_after:
-            return not is_streaming or age_ms >= COMMIT_NOTICE_MS
-        has_grown = self._receives.estimate - summary.ready >= SUMMARY_MESSAGES_MIN
-        return age_ms >= (SUMMARY_AGE_MS if has_grown else SUMMARY_AGE_MS_MAX)
-
-    def send_commit_notice(self) -> None:
-        """A summary costs more than the send before it. So while many shards are busy, it waits until it is needed."""
-        notices, summary = self._env.commit_notices, self._receives.summary
-        is_behind = summary is not None and summary.seq < self.replication.commit_seq
-        if is_behind and notices.are_many and self.serving and not (self._waits_for_results() or self._needs_summary()):
-            self.replication.send_commit_to_all(wants_results=False)
-            self._unsummarized_seq = self.replication.commit_seq
-            notices.committed(self.shard, self._env.now.monotonic_ms)
-            return
-        self.replication.send_commit_to_all()
-        if is_behind and self._unsummarized_seq == self.replication.commit_seq:
-            self._results.ask()
+        return self.serving and self.read_index.wanted
 
     def _attend_watchers(self, watchers: Watchers) -> None:
         if watchers.waiting:  # a delete may have freed a group, which only a replica can tell
@@ -631,7 +513,7 @@ class Leader:
         now_ms = self._sequencer.now_ms()
         for request in self._receives.admit(now_ms, self._sequencer.expected_messages):
             self._sequencer.offer(request)
-        self._read_index.waiting += self._receives.give_up(self._env.now.monotonic_ms, now_ms)
+        self.read_index.waiting += self._receives.give_up(self._env.now.monotonic_ms, now_ms)
         may_throttle = self._env.version >= versions.THROTTLED_RECEIVES
         for request in self._receives.take_starved(self._env.now.monotonic_ms, may_throttle=may_throttle):
             self._sequencer.offer(request)
@@ -651,9 +533,9 @@ class Leader:
         if self.shard not in env.commit_notices:  # a replica that has just caught up has missed the notice
             replication.send_commit_to_all()
         results.chase(opening=not self.serving)
-        if self._read_index.under_way:
+        if self.read_index.under_way:
             farthest = (env.timeout_ms(node, RESULT_BOUND_MS) for node in replication.followers)
-            self._read_index.chase(max(farthest, default=RESULT_BOUND_MS))
+            self.read_index.chase(max(farthest, default=RESULT_BOUND_MS))
         if self.serving:
             results.return_to_primary()
             self._look_after()
@@ -663,8 +545,9 @@ class Leader:
         summary = self._receives.summary
         if summary is not None:
             self.housekeeping.attend(summary, self.replication.last.seq, self.replication.commit_seq)
-            if self._schedule_runs and self._env.links.has_room(self.record) and not self.outbox_is_full:
-                self._schedule_runs.attend(summary)
+            schedule_runs = self.configuration.schedule_runs
+            if schedule_runs and self._env.links.has_room(self.record) and not self.summaries.outbox_is_full:
+                schedule_runs.attend(summary)
         self._ask_etcd(self.membership.attend())
         if self.membership.idle:
             self._env.report(RecordIdle(self.shard))
@@ -673,7 +556,7 @@ class Leader:
         """Asks to be woken at the next timeout."""
         now_ms = self._env.now.monotonic_ms
         alarm_ms = self._queue_alarm(now_ms)
-        if self._read_index.under_way or not self.serving:
+        if self.read_index.under_way or not self.serving:
             alarm_ms = min(alarm_ms, now_ms + RESULT_BOUND_MS)
         elif self._results.waiting:
             self._results.check_later()
@@ -693,8 +576,8 @@ class Leader:
             return alarm_ms
         if self._receives.parked:
             alarm_ms = min(alarm_ms, self._receives.next_ms(now_ms, self._sequencer.clock_offset_ms))
-        if self._schedule_runs:
-            alarm_ms = min(alarm_ms, now_ms + self._schedule_runs.wait_ms(summary))
+        if schedule_runs := self.configuration.schedule_runs:
+            alarm_ms = min(alarm_ms, now_ms + schedule_runs.wait_ms(summary))
         return min(alarm_ms, self.housekeeping.next_ms(summary, now_ms))
 
     # --- the record ------------------------------------------------------------------------------------------------
@@ -707,11 +590,6 @@ class Leader:
     def replace_primary(self, node: str, cause: str) -> None:
         if self.membership.idle:
             self._ask_etcd(self.membership.replace_primary(node, cause))
-
-    def want_primary(self, node: str, until_ms: int, cause: str) -> None:
-        """Makes a member primary as soon as it keeps up. Gives up at ``until_ms``."""
-        self.membership.want_primary(node, until_ms, cause)
-        self._env.wake(self.shard, self._env.now.monotonic_ms)
 
     def change_set(self, step: MembershipStep) -> bool:
         """Returns whether the change has begun."""

@@ -323,6 +323,7 @@ class Membership:
     def want_primary(self, node: str, until_ms: int, cause: str) -> None:
         """Makes a member primary as soon as it keeps up. Gives up at ``until_ms``."""
         self._planned_primary = (node, until_ms, cause)
+        self._env.wake(self._shard, self._env.now.monotonic_ms)
 
     def _with_primary(self, node: str, cause: str) -> RecordChange:
         promoted_ms = self._env.now.clock_ms

@@ -111,11 +111,12 @@ class ShardOwner:
             request.finish(Verdict.DONE, Refused(Refusal.NO_ROOM))
         elif leader is None:
             self._arrived.append(request)
-        elif sent and not request.repeated and (leader.outbox_is_full or self._is_over_default_size(leader)):
-            request.finish(Verdict.DONE, Refused(Refusal.OUTBOX_FULL if leader.outbox_is_full else Refusal.FULL))
-        elif type(command) is Receive and not request.repeated and leader.receive_takes_too_much_memory():
+        elif sent and not request.repeated and (leader.summaries.outbox_is_full or self._is_over_default_size(leader)):
+            refusal = Refusal.OUTBOX_FULL if leader.summaries.outbox_is_full else Refusal.FULL
+            request.finish(Verdict.DONE, Refused(refusal))
+        elif type(command) is Receive and not request.repeated and leader.summaries.lacks_memory(leader.record):
             request.finish(Verdict.DONE, Refused(Refusal.OVER_LIMIT))
-            if leader.summary_is_outdated:
+            if leader.summaries.is_outdated:
                 leader.renew_summary()  # no entry may come that would show that timeouts have ended
         else:
             leader.take(request)
@@ -156,9 +157,9 @@ class ShardOwner:
                 if number > read:
                     state.link_down(node)
             if any(events.links_up.get(node, 0) > read for node in state.replication.followers):
-                state.repeat_read_index()
-            if events.version > read:
-                state.configure()
+                state.read_index.chase(0)  # a new link has missed the round, and may break before that is overdue
+            if events.version > read and state.serving:
+                state.configuration.update()
         for node, number in events.links_up.items():
             if number > read and not isinstance(state, Lost):
                 state.link_up(node)
@@ -186,7 +187,7 @@ class ShardOwner:
     def send_commit_notice(self) -> None:
         self.read_link_events()
         if isinstance(self.state, Leader) and not self.state.deposed:
-            self.state.send_commit_notice()
+            self.state.summaries.send_commit_notice(serving=self.state.serving)
 
     def use_credit(self, node: str) -> None:
         """It is this shard's turn on the link to the node."""

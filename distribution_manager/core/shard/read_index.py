@@ -14,14 +14,17 @@ from __future__ import annotations
 
 from distribution_manager.core.cluster.records import ReplicaId
 from distribution_manager.core.environment import Environment
+from distribution_manager.core.limits import RESULT_BOUND_MS
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.shard.replication_and_commit import Replication
+from shadowq.protocol.commands import ShardKey
 
 
 class ReadIndex:
-    def __init__(self, env: Environment) -> None:
+    def __init__(self, env: Environment, shard: ShardKey) -> None:
         self.waiting: list[Request] = []
         self._env = env
+        self._shard = shard
         self._under_way: list[tuple[int, Request]] = []
         """Each request with the first round that began after it came."""
         self._votes: dict[str, int] = {}
@@ -44,6 +47,7 @@ class ReadIndex:
         self.waiting = []
         self._asked_ms = self._env.now.monotonic_ms
         self._is_overdue = False
+        self._env.wake(self._shard, self._asked_ms + RESULT_BOUND_MS)
 
     def vote(self, number: int, node: str, replication: Replication) -> list[Request]:
         """A node has confirmed the token. Returns the requests that may be answered now."""

@@ -45,7 +45,7 @@ class ReadIndexRounds:
             del self._rounds[oldest]
         asked: dict[str, list[tuple[ShardKey, Token]]] = {}
         for leader in leaders:
-            leader.begin_read_index(self._number)
+            leader.read_index.begin(self._number)
             for node in leader.replication.followers:
                 asked.setdefault(node, []).append((leader.shard, leader.token))
         for node, questions in asked.items():

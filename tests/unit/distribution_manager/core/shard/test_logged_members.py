@@ -236,7 +236,7 @@ def test_an_owner_does_not_overwrite_another_record_with_the_same_revision() -> 
     backup = world.etcd.backup()
     m1 = world.managers["m1"]
     for primary in "bc":
-        m1.step(m1.leader(SHARD).want_primary, primary, world.ms + 9_000, "asked")
+        m1.step(m1.leader(SHARD).membership.want_primary, primary, world.ms + 9_000, "asked")
         begun = world.transactions(m1.name)
         while world.transactions(m1.name) == begun:
             world.run(1)

@@ -179,7 +179,7 @@ def test_a_planned_promotion_waits_until_the_replica_has_caught_up(in_time: bool
     sent = world.submit(SEND)
     world.run(20)
     assert sent == [DONE]
-    world.managers["m1"].leader(SHARD).want_primary("b", world.ms + 5_000, change_reasons.BY_HAND)
+    world.managers["m1"].leader(SHARD).membership.want_primary("b", world.ms + 5_000, change_reasons.BY_HAND)
     world.run(1_000)
     assert primary(world.record) == "a"
     world.run(5_000)

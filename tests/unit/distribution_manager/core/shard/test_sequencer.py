@@ -63,7 +63,8 @@ def test_only_a_repetition_of_the_owners_last_command_of_a_kind_is_dropped() -> 
     world = World()
     world.ask(SEND)
     leader = world.managers["m1"].owners[SHARD].leader
-    one, other = Configure(leader._settings), Configure(replace(leader._settings, retention_ms=HOUR_MS))
+    settings = leader.configuration.settings
+    one, other = Configure(settings), Configure(replace(settings, retention_ms=HOUR_MS))
     for command in (one, Tick(), one, other, Tick(), one):
         leader.log(command)
     assert leader._sequencer.internal == [one, Tick(), other, one]
