@@ -233,7 +233,7 @@ bench-smoke: $(BENCH_READY) ## only check that the benchmarks run; part of CI
 	$(BENCH_BIN)/python -m benchmarks.queues --queues 20 --operations 64
 	$(BENCH_BIN)/python -m benchmarks.depth --messages 2000 --operations 64
 	$(BENCH_BIN)/python -m benchmarks.failover --systems shadowq --rows dark --runs 1 --fault-s 1 --or-skip
-	$(BENCH_BIN)/python -m benchmarks.overload link --systems shadowq --loads 2 --seconds 1 --or-skip
+	$(BENCH_BIN)/python -m benchmarks.overload link-small --loads 2 --seconds 1 --smoke --or-skip
 
 bench-failover: $(BENCH_READY) ## worst latency when a region fails, against NATS and RabbitMQ; needs root (ARGS=--help)
 	@$(INSTALL) ip npm
@@ -242,7 +242,7 @@ bench-failover: $(BENCH_READY) ## worst latency when a region fails, against NAT
 		npm ci --silent --ignore-scripts --prefix .venv-bench/javascript; } || echo "JavaScript SDK: not installed"
 	$(BENCH_BIN)/python -m benchmarks.failover $(ARGS)
 
-bench-overload: $(BENCH_READY) ## goodput and latency beyond capacity, against NATS and RabbitMQ; needs root (ARGS=--help)
+bench-overload: $(BENCH_READY) ## check the promises for overload in eight mixes; needs root (ARGS=--help)
 	@$(INSTALL) ip
 	$(BENCH_BIN)/python -m benchmarks.overload $(ARGS)
 

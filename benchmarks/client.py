@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from shadowq.contrib.sqs_client import Address, _signed_headers
+from shadowq.contrib.sqs_client import _signed_headers
 
 if TYPE_CHECKING:
     from benchmarks.credentials import Credentials
@@ -31,9 +31,9 @@ CREATE_RETRY_SECONDS = 0.25
 
 _LENGTH = re.compile(rb"\r\ncontent-length: *(\d+)", re.IGNORECASE)
 _CLOSES = re.compile(rb"\r\nconnection: *close", re.IGNORECASE)
-_REQUEST = b"%b%012x\r\nContent-Length: %d\r\n\r\n%b"
+_REQUEST = b"%b%012x\r\namz-sdk-request: attempt=%d\r\nContent-Length: %d\r\n\r\n%b"
 """A counter completes the invocation id with which the head ends: that is cheaper than a new UUID."""
-_invocations = itertools.count()
+new_invocation = itertools.count(1).__next__
 AUTHORIZATION = (
     "AWS4-HMAC-SHA256 Credential=benchmark/20260101/us-east-1/sqs/aws4_request,"
     " SignedHeaders=host;x-amz-date, Signature=0000000000000000000000000000000000000000000000000000000000000000"
@@ -91,7 +91,8 @@ class _Connection(asyncio.Protocol):
 class SqsClient:
     """``connections`` is the largest number of calls in flight; further calls wait. Use it with ``async with``.
 
-    With ``credentials``, it uses TLS and signs each request anew. With a ``signer``, equal calls share a signature.
+    With ``credentials``, it uses TLS, and signs each request anew unless equal calls may ``share_signatures``.
+    ``async with`` then opens all connections. Otherwise they are opened on demand.
     """
 
     def __init__(
@@ -99,21 +100,22 @@ class SqsClient:
         endpoint: str,
         connections: int = 64,
         credentials: Credentials | None = None,
-        signer: Address | None = None,
+        *,
+        share_signatures: bool = False,
     ) -> None:
         parts = urlsplit(endpoint)
         self.host, self.port = parts.hostname or "127.0.0.1", parts.port or 80
         self.calls = 0
-        self._credentials, self._signer = credentials, credentials.signer if credentials else signer
-        self._sign = self._signed_head if credentials else lru_cache(self._signed_head)
+        self._credentials = credentials
+        self._sign = lru_cache(self._signed_head) if share_signatures else self._signed_head
         self._free: deque[_Connection | None] = deque([None] * connections)
         self._waiting: deque[asyncio.Future[None]] = deque()
         self._headers: dict[str, bytes] = {}
-        self._head_end = f"amz-sdk-request: attempt=1\r\namz-sdk-invocation-id: {str(uuid.uuid4())[:-12]}"
+        self._head_end = f"amz-sdk-invocation-id: {str(uuid.uuid4())[:-12]}"
 
     async def __aenter__(self) -> SqsClient:
         if self._credentials:  # handshakes must not fall into a measurement
-            self._free = deque([await self._connect() for _ in self._free])
+            await self.connect_all()
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -121,6 +123,9 @@ class SqsClient:
             if connection is not None:
                 connection.close()
         await asyncio.sleep(0)
+
+    async def connect_all(self) -> None:
+        self._free = deque([await self._connect() for _ in self._free])
 
     # --- calls -----------------------------------------------------------------------------------------------------
 
@@ -130,9 +135,12 @@ class SqsClient:
         value: Json = msgspec.json.decode(answer) if answer else {}
         return value
 
-    async def call_encoded(self, operation: str, body: bytes) -> bytes:
-        """Sends an encoded body, which saves time for repeated calls. Raises CallError, ConnectionError."""
-        if self._signer:
+    async def call_encoded(self, operation: str, body: bytes, invocation: int = 0, attempt: int = 1) -> bytes:
+        """Sends an encoded body, which saves time for repeated calls. Raises CallError, ConnectionError.
+
+        A caller that retries gives all attempts of a call the same ``invocation``, from ``new_invocation``.
+        """
+        if self._credentials:
             head = self._sign(operation, body)
         elif not (head := self._headers.get(operation, b"")):
             head = self._headers[operation] = self._head(operation)
@@ -144,7 +152,8 @@ class SqsClient:
         try:
             if connection is None or not connection.open:
                 connection = await self._connect()
-            status, answer = await connection.call(_REQUEST % (head, next(_invocations), len(body), body))
+            request = _REQUEST % (head, invocation or new_invocation(), attempt, len(body), body)
+            status, answer = await connection.call(request)
         except BaseException:
             if connection is not None:
                 connection.close()
@@ -166,8 +175,8 @@ class SqsClient:
         ).encode()
 
     def _signed_head(self, operation: str, body: bytes) -> bytes:
-        assert self._signer is not None
-        headers = _signed_headers(self._signer, f"{self.host}:{self.port}", operation, body)
+        assert self._credentials is not None
+        headers = _signed_headers(self._credentials.signer, f"{self.host}:{self.port}", operation, body)
         lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
         return f"POST / HTTP/1.1\r\n{lines}{self._head_end}".encode()
 

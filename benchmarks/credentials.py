@@ -1,4 +1,4 @@
-"""Certificates and an access key, for the comparison with TLS."""
+"""Certificates and an access key, for the benchmarks with TLS and signatures."""
 
 from __future__ import annotations
 
@@ -17,10 +17,28 @@ class Credentials:
 
     def __init__(self, folder: Path, host: str = HOST) -> None:
         self.ca, self.certificate, self.key = folder / "ca.crt", folder / "host.crt", folder / "host.key"
-        Authority(self.ca, days=1, renews=False).certify(self.certificate, host)
+        self._authority = Authority(self.ca, days=1, renews=False)
+        self._authority.certify(self.certificate, host)
         self.client_tls = client_tls(str(self.ca))
         self.signer = Address((), key="AKIABENCHMARK0000000", secret=secrets.token_hex(20))
         self.access_keys = folder / "keys.json"
         record = {"access_key_id": self.signer.key, "secret": self.signer.secret, "user": "bench"}
         self.access_keys.touch(0o600)
         self.access_keys.write_text(json.dumps([record]), encoding="ascii")
+
+    def manager_settings(self, host: str = HOST) -> list[str]:
+        """Clients need TLS and a signature, and all links have mutual TLS."""
+        links = [f"link-{one}" for one in self._links(host)]
+        return [f"--{one}" for one in (*self._identity(host), *links, "require-auth", f"keys-file={self.access_keys}")]
+
+    def node_settings(self, host: str = HOST) -> list[str]:
+        return [f"--{one}" for one in (*self._links(host), f"tls-client-ca={self.ca}")]
+
+    def _links(self, host: str) -> list[str]:
+        """The mode "prefer" also admits the benchmark's own probes and admin calls, which have no TLS."""
+        return [*self._identity(host), f"tls-ca={self.ca}", "tls-mode=prefer"]
+
+    def _identity(self, host: str) -> list[str]:
+        certificate = self.ca.with_name(f"{host}.crt")
+        self._authority.certify(certificate, host)
+        return [f"tls-cert={certificate}", f"tls-key={certificate.with_suffix('.key')}"]

@@ -217,14 +217,9 @@ class ShadowQ(SqsSystem):
 
 
 class TlsCommands(Commands):
-    """All links have mutual TLS. The mode "prefer" also admits LocalCluster's probes, which have none."""
-
     def __init__(self, files: Credentials) -> None:
-        identity = [f"tls-cert={files.certificate}", f"tls-key={files.key}"]
-        links = [*identity, f"tls-ca={files.ca}", "tls-mode=prefer"]
-        manager = [*identity, *(f"link-{one}" for one in links), "require-auth", f"keys-file={files.access_keys}"]
-        super().__init__(f"--{one}" for one in manager)
-        self._node_settings = [f"--{one}" for one in (*links, f"tls-client-ca={files.ca}")]
+        super().__init__(files.manager_settings())
+        self._node_settings = files.node_settings()
 
     def node(self, state: ClusterState, member: Member, data_dir: Path) -> list[str]:
         return [*super().node(state, member, data_dir), *self._node_settings]

@@ -67,7 +67,7 @@ class ShadowQ:
     def __init__(self, processes: Processes) -> None:
         self._processes = processes
         self.credentials: Credentials | None = None
-        """If set before the start, calls must be signed with its key."""
+        """If set before the start, clients and links use TLS, and calls must be signed with its key."""
         self._queues: Mapping[str, str] = {}
         self._secret = processes.folder / "secret"
         self._secret.touch(0o600)
@@ -76,6 +76,13 @@ class ShadowQ:
         self._admins = {one: AdminClient([f"http://{ADDRESS[one]}:{LINK_PORT}"], secret=secret) for one in REGIONS}
 
     def start(self, region: str) -> None:
+        for name, command in self._commands(region).items():
+            self._processes.start(region, name, command)
+
+    def start_node(self, region: str) -> None:
+        self._processes.start(region, "node", self._commands(region)["node"])
+
+    def _commands(self, region: str) -> dict[str, list[Any]]:
         host, folder = ADDRESS[region], self._processes.folder
         members = ",".join(f"{one}=http://{ADDRESS[one]}:{ETCD_PEER_PORT}" for one in REGIONS)
         clients, peers = f"http://{host}:{ETCD_PORT}", f"http://{host}:{ETCD_PEER_PORT}"
@@ -89,10 +96,9 @@ class ShadowQ:
         manager += [f"--listen={host}:{SQS_PORT}", f"--link-listen={host}:{LINK_PORT}", "--allow-anonymous"]
         manager += [f"--grpc-listen={host}:{GRPC_PORT}", f"--etcd={','.join(addresses(ETCD_PORT))}"]
         if self.credentials:
-            manager += ["--require-auth", f"--keys-file={self.credentials.access_keys}"]
-        commands: dict[str, list[Any]] = {"etcd": etcd, "node": node, "manager": manager}
-        for name, command in commands.items():
-            self._processes.start(region, name, command)
+            manager += self.credentials.manager_settings(host)
+            node += self.credentials.node_settings(host)
+        return {"etcd": etcd, "node": node, "manager": manager}
 
     def require_whole(self) -> None:
         self._etcd_leader()
@@ -105,8 +111,8 @@ class ShadowQ:
 
     def create(self, queues: Mapping[str, str]) -> None:
         async def create_all() -> None:
-            signer = self.credentials.signer if self.credentials else None
-            async with SqsClient(f"http://{ADDRESS[FAILING]}:{SQS_PORT}", MOVES_AT_ONCE, signer=signer) as client:
+            endpoint = f"{'https' if self.credentials else 'http'}://{ADDRESS[FAILING]}:{SQS_PORT}"
+            async with SqsClient(endpoint, min(len(queues), MOVES_AT_ONCE), self.credentials) as client:
                 await asyncio.gather(*(create(client, *queue) for queue in queues.items()))
 
         async def create(client: SqsClient, name: str, region: str) -> None:

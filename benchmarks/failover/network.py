@@ -231,9 +231,9 @@ class Processes:
         with self.network.at(site):
             self._running[site, name] = spawn(list(map(str, tied)), self._log(site, name), environment)
 
-    def kill(self, *sites: str) -> None:
-        """``kill -9`` of all processes at these sites."""
-        chosen = [key for key in self._running if key[0] in sites]
+    def kill(self, *sites: str, name: str = "") -> None:
+        """``kill -9`` of all processes at these sites, or of those with this name."""
+        chosen = [key for key in self._running if key[0] in sites and name in ("", key[1])]
         for key in chosen:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(self._running[key].pid, signal.SIGKILL)

@@ -1,1 +1,1 @@
-"""Goodput and latency when clients offer more than a link, a CPU or a disk can take."""
+"""Checks ShadowQ's promises for clients that offer more than a link, a disk or a manager can take."""

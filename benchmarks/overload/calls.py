@@ -6,53 +6,63 @@ falls behind cannot hide a wait (coordinated omission).
 
 from __future__ import annotations
 
-import math
-from collections.abc import Iterable, Sequence
+import itertools
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
+from benchmarks.credentials import Credentials
 from benchmarks.measuring import Timings
-from shadowq.contrib.sqs_client import Address
 
-Outcome = Literal["ok", "refused", "failed"]
-"""``refused``: the server asked the client to back off. ``failed``: any other error, or no answer."""
+Outcome = Literal["ok", "refused", "failed", "held"]
+"""A call is ``refused`` if the server asked the client to back off at every attempt. It has ``failed`` after any other
+error, or without an answer. It is ``held`` if the client's pool was full, so that it was not made."""
 RAMP_SHARE = 1 / 3
 """The start of a load does not count towards goodput: windows open and buffers fill."""
-NORMAL_FACTOR = 1.5
-"""A call's latency is normal up to this many times the p99 before a fault."""
+
+
+class Pool(NamedTuple):
+    """Each of the ``clients`` has at most ``slots`` calls under way, each with a connection of its own.
+
+    A ``standing`` pool opens its connections before the load begins, and its calls wait for a free one. Any other pool
+    opens them on demand, and holds back a call that finds no free slot.
+    """
+
+    clients: int
+    slots: int
+    attempts_max: int = 1
+    standing: bool = False
 
 
 @dataclass(frozen=True)
 class Load:
-    """Either ``per_s`` calls arrive each second (open loop), or ``callers`` wait for their answers (closed loop).
+    """Either ``per_s`` sends arrive each second (open loop), or ``callers`` wait for their answers (closed loop).
 
-    ``client``: its name in clients.py. ``site``: the region whose server it calls. ``batch``: messages per call.
-    ``lead_s``: an open loop begins so long before the other loads, at negative moments.
-    To "consume" is to receive with a long poll, and to delete.
+    ``client`` is a name in clients.py. It runs in the region ``site``, and calls that region's server.
+    An open loop begins ``lead_s`` before the other loads, at negative moments.
     """
 
     client: str
     site: str
-    queues: tuple[str, ...]
+    queue: str
+    pool: Pool
     seconds: float
     per_s: float = 0.0
     callers: int = 0
     body_bytes: int = 512
-    batch: int = 1
     lead_s: float = 0.0
-    operation: Literal["send", "receive", "consume", "attributes"] = "send"
-    signer: Address | None = None
+    credentials: Credentials | None = None
 
 
 class Call(NamedTuple):
-    """``reason``: the resource that a refusal names, or the error. ``deleted``: messages."""
+    """``reason`` is the resource that a refusal names, or the error. ``refusals_s`` has each refused attempt's time."""
 
     due_s: float
     began_s: float
     ended_s: float
     outcome: Outcome
     reason: str = ""
-    deleted: int = 0
+    refusals_s: tuple[float, ...] = ()
 
     @property
     def seconds(self) -> float:
@@ -63,25 +73,20 @@ def with_outcome(calls: Iterable[Call], outcome: Outcome) -> list[Call]:
     return [call for call in calls if call.outcome == outcome]
 
 
-def due_between(calls: Iterable[Call], from_s: float, until_s: float = math.inf) -> list[Call]:
-    return [call for call in calls if from_s <= call.due_s < until_s]
-
-
 def latency_ms(calls: Iterable[Call], quantile: float) -> float:
-    """NaN without calls."""
+    """The result is NaN without calls."""
     return Timings([call.seconds for call in calls]).quantile_ms(quantile)
 
 
-def goodput_per_s(calls: Iterable[Call], seconds: float) -> float:
-    """Calls acknowledged after the ramp, and before the load's end at ``seconds``."""
-    from_s = RAMP_SHARE * seconds
-    return sum(from_s <= call.ended_s < seconds for call in with_outcome(calls, "ok")) / (seconds - from_s)
+def _acknowledged_at_s(calls: Iterable[Call], from_s: float, until_s: float) -> list[float]:
+    return sorted(call.ended_s for call in with_outcome(calls, "ok") if from_s <= call.ended_s < until_s)
 
 
-def normal_after_s(calls: Sequence[Call], normal_p99_ms: float, from_s: float, until_s: float) -> float:
-    """From ``from_s`` until the last slow or unsuccessful call that was due before ``until_s`` has ended."""
-    if math.isnan(normal_p99_ms):
-        return math.nan
-    slow_s = NORMAL_FACTOR * normal_p99_ms / 1000
-    bad = [call for call in due_between(calls, from_s, until_s) if call.outcome != "ok" or call.seconds > slow_s]
-    return max((call.ended_s - from_s for call in bad), default=0.0)
+def goodput_per_s(calls: Iterable[Call], from_s: float, until_s: float) -> float:
+    return len(_acknowledged_at_s(calls, from_s, until_s)) / (until_s - from_s)
+
+
+def longest_gap_s(calls: Iterable[Call], from_s: float, until_s: float) -> float:
+    """The longest time without an acknowledgement, including those before the first one and after the last."""
+    moments_s = [from_s, *_acknowledged_at_s(calls, from_s, until_s), until_s]
+    return max(later_s - earlier_s for earlier_s, later_s in itertools.pairwise(moments_s))

@@ -21,19 +21,22 @@ import uvloop
 
 from benchmarks.failover.network import Network, die_with_parent, raise_priority
 from benchmarks.overload.calls import Call, Load, Outcome
-from benchmarks.overload.clients import CLIENTS, IN_FLIGHT_MAX, MakeCall, Refused
+from benchmarks.overload.clients import CLIENTS, MakeAttempt
+from benchmarks.overload.sdk import Sdk
 
 ANSWER_S_MAX = 15.0
 """Calls that have no answer so long after the load's end have failed."""
 PAUSE_AFTER_ERROR_S = 0.1
 """In a closed loop."""
-REASON_CHARACTERS_MAX = 200
 NICENESS = -10
 """Real clients do not wait for the servers' cores."""
 
+Meanwhile = Callable[[float], None]
+"""It is called as the loads begin, with that moment on the monotonic clock."""
 
-def offer(network: Network, loads: Sequence[Load], meanwhile: Callable[[], None] | None = None) -> list[list[Call]]:
-    """Returns the calls of each load. ``meanwhile`` is called as the loads begin. Raises RuntimeError."""
+
+def offer(network: Network, loads: Sequence[Load], meanwhile: Meanwhile | None = None) -> list[list[Call]]:
+    """Returns the calls of each load. Raises RuntimeError."""
     with contextlib.ExitStack() as stack:
         pipes = []
         for load in loads:
@@ -52,7 +55,7 @@ def offer(network: Network, loads: Sequence[Load], meanwhile: Callable[[], None]
                 pipe.send(origin_s)
             if meanwhile is not None:
                 time.sleep(max(0, origin_s - time.monotonic()))
-                meanwhile()
+                meanwhile(origin_s)
             return [pipe.recv() for pipe in pipes]
         except EOFError:
             raise RuntimeError("a load generator has died") from None
@@ -60,9 +63,9 @@ def offer(network: Network, loads: Sequence[Load], meanwhile: Callable[[], None]
 
 def _serve(load: Load, pipe: Connection) -> None:
     async def run() -> None:
-        make_call = await CLIENTS[load.client](load)
+        clients = [await CLIENTS[load.client](load) for _ in range(load.pool.clients)]
         pipe.send("connected")
-        pipe.send(await Generator(load, make_call, origin_s=pipe.recv()).run())
+        pipe.send(await Generator(load, clients, origin_s=pipe.recv()).run())
         pipe.recv()  # until it is killed: closing a blocked connection may take minutes
 
     die_with_parent()
@@ -72,49 +75,42 @@ def _serve(load: Load, pipe: Connection) -> None:
 
 
 class Generator:
-    def __init__(self, load: Load, make_call: MakeCall, origin_s: float) -> None:
+    """Calls go to the ``clients`` in turn."""
+
+    def __init__(self, load: Load, clients: Sequence[MakeAttempt], origin_s: float) -> None:
         self._load = load
-        self._make_call = make_call
         self._origin_s = origin_s
-        self._queues = itertools.cycle(load.queues)
+        self._sdks = itertools.cycle([Sdk(client, load.pool, origin_s + load.seconds) for client in clients])
         self._tasks: set[asyncio.Task[object]] = set()
         self._calls: list[Call] = []
 
     async def run(self) -> list[Call]:
         load = self._load
         await asyncio.sleep(-load.lead_s - self._now_s())
-        self._tasks.update(asyncio.create_task(self._repeat()) for _ in range(load.callers))
+        self._tasks.update(asyncio.create_task(self._repeat(next(self._sdks))) for _ in range(load.callers))
         for number in range(-round(load.per_s * load.lead_s), round(load.per_s * load.seconds)):
             due_s = (number + random.random()) / load.per_s
             if (wait_s := due_s - self._now_s()) > 0:
                 await asyncio.sleep(wait_s)
-            if len(self._tasks) < IN_FLIGHT_MAX:
-                self._tasks.add(task := asyncio.create_task(self._call(due_s)))
+            if (sdk := next(self._sdks)).accept():
+                self._tasks.add(task := asyncio.create_task(self._call(sdk, due_s)))
                 task.add_done_callback(self._tasks.discard)
             else:
-                self._calls.append(Call(due_s, due_s, due_s, "failed", "not made: too many calls in flight"))
+                self._calls.append(Call(due_s, due_s, due_s, "held"))
         if self._tasks:
             await asyncio.wait(self._tasks, timeout=load.seconds + ANSWER_S_MAX - self._now_s())
         return self._calls
 
-    async def _repeat(self) -> None:
-        while (now_s := self._now_s()) < self._load.seconds:
-            if await self._call(now_s) != "ok":
+    async def _repeat(self, sdk: Sdk) -> None:
+        while (now_s := self._now_s()) < self._load.seconds and sdk.accept():
+            if await self._call(sdk, now_s) != "ok":
                 await asyncio.sleep(PAUSE_AFTER_ERROR_S)
 
-    async def _call(self, due_s: float) -> Outcome:
+    async def _call(self, sdk: Sdk, due_s: float) -> Outcome:
         began_s, place = self._now_s(), len(self._calls)
         self._calls.append(Call(due_s, began_s, self._load.seconds + ANSWER_S_MAX, "failed", "no answer"))
-        outcome: Outcome
-        deleted = 0
-        try:
-            result = await self._make_call(next(self._queues))
-            outcome, reason, deleted = "ok", "", result if isinstance(result, int) else 0
-        except Refused as refusal:
-            outcome, reason = "refused", str(refusal)
-        except Exception as error:
-            outcome, reason = "failed", repr(error)[:REASON_CHARACTERS_MAX]
-        self._calls[place] = Call(due_s, began_s, self._now_s(), outcome, reason, deleted)
+        outcome, reason, refusals_s = await sdk.call()
+        self._calls[place] = Call(due_s, began_s, self._now_s(), outcome, reason, refusals_s)
         return outcome
 
     def _now_s(self) -> float:

@@ -1,14 +1,12 @@
-"""A new cluster with loud queues and a quiet one, and what every case measures on it."""
+"""A new cluster with a loud queue and a quiet one, and what every mix measures on it."""
 
 from __future__ import annotations
 
 import asyncio
 import math
 import time
-from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
-from typing import NamedTuple
 
 from benchmarks.client import Json, SqsClient
 from benchmarks.credentials import Credentials
@@ -16,162 +14,141 @@ from benchmarks.failover.cluster import Cluster, ShadowQ
 from benchmarks.failover.network import REGIONS, Processes
 from benchmarks.failover.runs import start_cluster, wait_until
 from benchmarks.measuring import peak_resident_bytes
-from benchmarks.overload.calls import RAMP_SHARE, Call, Load, due_between, goodput_per_s, with_outcome
+from benchmarks.overload.calls import RAMP_SHARE, Call, Load, Pool, goodput_per_s, with_outcome
 from benchmarks.overload.clients import endpoint, queue_url
-from benchmarks.overload.generator import offer
+from benchmarks.overload.generator import Meanwhile, offer
 
 HOME = "b"
-"""40 ms from both other regions."""
-QUIET_QUEUE = "quiet"
+"""This region leads both queues. It is 40 ms from the two others."""
+LOUD_QUEUE, QUIET_QUEUE = "loud", "quiet"
+LOUD_POOL = Pool(clients=20, slots=50, attempts_max=3)
+QUIET_POOL = Pool(clients=1, slots=10, standing=True)
 QUIET_PER_S = 20
-BATCH = 10
-PROBE_SHARE = 0.4
-"""Of ``Settings.seconds``: how long the normal latency is measured, and the peak."""
+QUIET_LEAD_S = 1.0
+"""The quiet queue is already in use when the flood begins."""
+KEY_EXCHANGE = "prime256v1"
+"""Clients ask for P-256. Otherwise the host's OpenSSL would choose, and P-384 costs several times as much."""
+PROBE_S = 4.0
+"""A peak is measured for so long, after half as long for each number of callers."""
 SETTLE_S = 1.0
-"""Between two counts of the stored messages."""
-
-
-@dataclass(frozen=True)
-class Settings:
-    """The command's options. None: the case chooses."""
-
-    seconds: float
-    link_mbit: float
-    thin_mbit: float | None
-    disk_mb: float
-    cpu_share: float
-    clients: str | None
-    quiet_bytes: int
-    quiet_in: str | None
-    queues: int | None
-    body_bytes: int | None
-    batch: int
-    signed: bool
-    consumers: int
-    consumers_in: str | None
-
-
-class Counts(NamedTuple):
-    """``stored``: messages in the loud queues. ``takeovers`` include those of the ``promotions``."""
-
-    stored: int
-    takeovers: int
-    promotions: int
+"""The stored messages are counted again after this time."""
 
 
 @dataclass
 class Measurement:
-    """``normal``: the quiet queue's calls without the load. ``capacity_per_s``: calls. NaN: not measured.
+    """Rates count calls. A figure that is NaN was not measured, and ``remark`` has what only one mix measures.
 
-    ``unacknowledged_stored``: messages stored, less those acknowledged. ``remark``: what only this case measures.
+    ``surplus`` is the number of messages that the loud queue has gained, less the acknowledged ones.
+    ``outage_s`` is the longest time after a fault in which one of the queues acknowledged nothing.
     """
 
-    load: Load
     loud: list[Call]
     quiet: list[Call]
-    normal: list[Call]
-    consumed: list[Call]
+    goodput_per_s: float
     capacity_per_s: float = math.nan
-    unacknowledged_stored: float = math.nan
-    unplanned_takeovers: float = math.nan
-    promotions: float = math.nan
+    surplus: float = math.nan
+    takeovers: float = math.nan
     manager_peak_bytes: float = math.nan
+    outage_s: float = math.nan
     remark: str = ""
 
 
 class Testbed:
-    """``limits``: ended before the processes are. Methods raise RuntimeError."""
+    """``limits`` ends before the processes do. A steady load lasts ``seconds``. Methods raise RuntimeError."""
 
-    def __init__(self, processes: Processes, cluster: Cluster, settings: Settings, limits: ExitStack) -> None:
+    def __init__(self, processes: Processes, cluster: Cluster, seconds: float, limits: ExitStack) -> None:
         self.processes = processes
         self.network = processes.network
         self.cluster = cluster
-        self.settings = settings
         self.limits = limits
-        self.probe_s = PROBE_SHARE * settings.seconds
+        self._seconds = seconds
+        self._credentials: Credentials | None = None
+        self._stored_by_probes = 0
 
-    def start(self, *, body_bytes: int = 512, home: str = HOME, clients: str = HOME, queues: int = 1) -> Load:
-        """Starts the cluster, with all queues led from ``home``. Returns a load on the loud ones, without a rate."""
-        settings, signer = self.settings, None
-        if settings.signed and isinstance(self.cluster, ShadowQ):
-            self.cluster.credentials = Credentials(self.processes.folder)
-            signer = self.cluster.credentials.signer
-        loud = tuple(f"loud{number}" for number in range(settings.queues or queues))
-        start_cluster(self.processes, self.cluster, dict.fromkeys((*loud, QUIET_QUEUE), home))
+    def start(self, body_bytes: int, site: str) -> Load:
+        """Starts the cluster. Returns a load on the loud queue from ``site``, without a rate."""
+        if isinstance(self.cluster, ShadowQ):
+            self._credentials = self.cluster.credentials = Credentials(self.processes.folder)
+            self._credentials.client_tls.set_ecdh_curve(KEY_EXCHANGE)
+        start_cluster(self.processes, self.cluster, dict.fromkeys((LOUD_QUEUE, QUIET_QUEUE), HOME))
+        if isinstance(self.cluster, ShadowQ):
+            wait_until(self.processes, self._forbid_promotions)
         wait_until(self.processes, self.cluster.require_leaders)
-        site, size = settings.clients or clients, settings.body_bytes or body_bytes
-        return Load(self.cluster.client, site, loud, settings.seconds, body_bytes=size, signer=signer)
+        load = Load(self.cluster.client, site, LOUD_QUEUE, LOUD_POOL, self._seconds)
+        return replace(load, body_bytes=body_bytes, credentials=self._credentials)
 
-    def peak_per_s(self, load: Load, *callers: int) -> float:
+    def peak_per_s(self, load: Load, callers: tuple[int, ...]) -> float:
         """The goodput of a closed loop beside the quiet queue, with the best of these numbers of callers.
 
         The best one runs again: where the machine's speed varies, a maximum would only find its quickest seconds.
+        Connections are opened beforehand, because handshakes would lower the peak and so flatter the goodput.
         """
 
         def goodput(count: int, seconds: float) -> float:
-            probe = replace(load, callers=count, seconds=seconds)
-            loads = [probe, self._quiet_beside(probe), *self._consumers_of(probe)]
-            return goodput_per_s(offer(self.network, loads)[0], seconds)
+            probe = replace(load, pool=Pool(1, count, standing=True), callers=count, seconds=seconds)
+            return goodput_per_s(offer(self.network, [probe, _quiet_beside(probe)])[0], RAMP_SHARE * seconds, seconds)
 
-        peak = goodput(max(callers, key=lambda count: goodput(count, self.probe_s / 2)), self.probe_s)
+        peak = goodput(max(callers, key=lambda count: goodput(count, PROBE_S / 2)), PROBE_S)
         if not peak:
-            raise RuntimeError("no call was acknowledged while the peak was measured: raise --seconds")
+            raise RuntimeError("no call was acknowledged while the peak was measured")
+        self._stored_by_probes = self._stored()
         return peak
 
-    def measure(self, load: Load, meanwhile: Callable[[], None] | None = None, *, lasts_s: float = 0.0) -> Measurement:
-        """The quiet queue alone, and then beside the load. ``lasts_s``: if the load's effect outlasts its arrivals."""
-        quiet = replace(self._quiet_beside(load), seconds=lasts_s or load.seconds, lead_s=self.probe_s)
-        before = self._counts(load)
-        loud, calls, *consumers = offer(self.network, [load, quiet, *self._consumers_of(load)], meanwhile)
+    def measure(self, load: Load, meanwhile: Meanwhile | None = None, *, lasts_s: float = 0.0) -> Measurement:
+        """Offers the load beside the quiet queue, which goes on for ``lasts_s`` if the load's effect outlasts it."""
+        quiet = replace(_quiet_beside(load), seconds=lasts_s or load.seconds, lead_s=QUIET_LEAD_S)
+        takeovers = self._takeovers()
+        loud, calls = offer(self.network, [load, quiet], meanwhile)
         self.processes.check()
-        alone = [call for call in due_between(calls, (RAMP_SHARE - 1) * self.probe_s) if call.ended_s < 0]
-        consumed = consumers[0] if consumers else []
-        measured = Measurement(load, loud, [call for call in calls if call.ended_s >= 0], alone, consumed)
-        if before and (after := self._counts(load)):
-            acknowledged = len(with_outcome(loud, "ok")) * load.batch if load.operation == "send" else 0
-            deleted = sum(call.deleted for call in consumed)
-            measured.unacknowledged_stored = after.stored + deleted - before.stored - acknowledged
-            measured.promotions = after.promotions - before.promotions
-            measured.unplanned_takeovers = after.takeovers - before.takeovers - measured.promotions
+        goodput = goodput_per_s(loud, RAMP_SHARE * load.seconds, load.seconds)
+        measured = Measurement(loud, [call for call in calls if call.ended_s >= 0], goodput)
+        if isinstance(self.cluster, ShadowQ):
+            measured.surplus = self._stored() - self._stored_by_probes - len(with_outcome(loud, "ok"))
+            measured.takeovers = self._takeovers() - takeovers
             managers = (self.processes.pid(region, "manager") for region in REGIONS)
             measured.manager_peak_bytes = max(map(peak_resident_bytes, managers))
         return measured
 
-    def _quiet_beside(self, load: Load) -> Load:
-        site, size = self.settings.quiet_in or load.site, self.settings.quiet_bytes
-        return Load(load.client, site, (QUIET_QUEUE,), load.seconds, QUIET_PER_S, body_bytes=size, signer=load.signer)
+    def _forbid_promotions(self) -> None:
+        """Otherwise a saturated manager or link could give the queues away. So every takeover is unplanned."""
+        for queue in (LOUD_QUEUE, QUIET_QUEUE):
+            self._call(queue, "SetQueueAttributes", Attributes={"PromotionCpuPercent": "0"})
 
-    def _consumers_of(self, load: Load) -> list[Load]:
-        count, site = self.settings.consumers, self.settings.consumers_in or load.site
-        consumers = replace(load, client="sqs", site=site, per_s=0, callers=count, batch=BATCH, operation="consume")
-        return [consumers] if count > 0 and isinstance(self.cluster, ShadowQ) else []
-
-    def _counts(self, load: Load) -> Counts | None:
-        """Once they stand still: a send that failed may be stored later. None for other systems."""
+    def _takeovers(self) -> float:
         cluster = self.cluster
         if not isinstance(cluster, ShadowQ):
-            return None
-        seen: list[Counts] = []
+            return math.nan
+        seen: list[float] = []
 
         def count() -> None:
-            names = ["ApproximateNumberOfMessages", "ApproximateNumberOfMessagesNotVisible"]
-            answers = call_each_queue(load, "GetQueueAttributes", AttributeNames=names)
-            stored = sum(int(answer["Attributes"][name]) for answer in answers for name in names)
-            takeovers = sum(cluster.counted(one, "shadowq_takeovers_total") for one in REGIONS)
-            promotions = sum(cluster.counted(one, "shadowq_promotions_total", result="arrived") for one in REGIONS)
-            seen.append(Counts(stored, round(takeovers), round(promotions)))
+            seen.append(sum(cluster.counted(region, "shadowq_takeovers_total") for region in REGIONS))
 
         wait_until(self.processes, count)
-        while len(seen) == 1 or seen[-1].stored != seen[-2].stored:
+        return seen[0]
+
+    def _stored(self) -> int:
+        """Counts the loud queue's messages until their number stands still: a send may be stored late."""
+        seen: list[int] = []
+
+        def count() -> None:
+            name = "ApproximateNumberOfMessages"
+            seen.append(int(self._call(LOUD_QUEUE, "GetQueueAttributes", AttributeNames=[name])["Attributes"][name]))
+
+        wait_until(self.processes, count)
+        while len(seen) == 1 or seen[-1] != seen[-2]:
             time.sleep(SETTLE_S)
             wait_until(self.processes, count)
         return seen[-1]
 
+    def _call(self, queue: str, operation: str, **fields: object) -> Json:
+        async def call() -> Json:
+            async with SqsClient(endpoint(HOME), 1, self._credentials) as client:
+                return await client.call(operation, {"QueueUrl": queue_url(HOME, queue), **fields})
 
-def call_each_queue(load: Load, operation: str, **fields: object) -> list[Json]:
-    async def call() -> list[Json]:
-        async with SqsClient(endpoint(load.site), signer=load.signer) as client:
-            requests = ({"QueueUrl": queue_url(load.site, queue), **fields} for queue in load.queues)
-            return await asyncio.gather(*(client.call(operation, request) for request in requests))
+        return asyncio.run(call())
 
-    return asyncio.run(call())
+
+def _quiet_beside(load: Load) -> Load:
+    return Load(
+        load.client, load.site, QUIET_QUEUE, QUIET_POOL, load.seconds, QUIET_PER_S, credentials=load.credentials
+    )
