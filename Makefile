@@ -218,9 +218,6 @@ test-image: $(READY) ## build the container image, and run a manager and a node 
 # The results list systems that cannot be installed as absent.
 bench: $(BENCH_READY) postgresql ## compare with NATS, RabbitMQ, moto and minimal servers; an hour
 	$(BENCH_BIN)/python -m benchmarks.compare $(ARGS)
-	$(BENCH_BIN)/python -m benchmarks.targets
-	$(BENCH_BIN)/python -m benchmarks.distant_regions
-	$(BENCH_BIN)/python -m benchmarks.queues
 	$(BENCH_BIN)/python -m benchmarks.depth
 	$(BENCH_BIN)/python -m benchmarks.workers
 
@@ -229,8 +226,7 @@ bench-quick: $(BENCH_READY) postgresql ## a short comparison; 3 minutes
 
 bench-smoke: $(BENCH_READY) ## only check that the benchmarks run; part of CI
 	$(BENCH_BIN)/python -m benchmarks.compare --smoke
-	$(BENCH_BIN)/python -m benchmarks.distant_regions --rounds 1 --seconds 0.1
-	$(BENCH_BIN)/python -m benchmarks.queues --queues 20 --operations 64
+	$(BENCH_BIN)/python -m benchmarks.many_queues --queues 20 create use memory
 	$(BENCH_BIN)/python -m benchmarks.depth --messages 2000 --operations 64
 	$(BENCH_BIN)/python -m benchmarks.failover --systems shadowq --rows dark --runs 1 --fault-s 1 --or-skip
 	$(BENCH_BIN)/python -m benchmarks.overload link-small --loads 2 --seconds 1 --smoke --or-skip

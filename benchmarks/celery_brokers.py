@@ -32,7 +32,7 @@ from benchmarks.failover.network import ADDRESS, REGIONS, Network, Processes
 from benchmarks.failover.runs import note, wait_until
 from benchmarks.measuring import Usage, python_build, table
 from benchmarks.peers import Rabbit
-from benchmarks.queues import BODY
+from benchmarks.queue_sets import BODY
 from benchmarks.spawning import HOST, Absent, end, spawn
 from benchmarks.worker_programs import CELERY_QUEUE, celery_app
 from shadowq.contrib.queues import UNIQUE_S, Queues

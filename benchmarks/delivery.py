@@ -33,7 +33,7 @@ from benchmarks.failover.network import ADDRESS, REGIONS, ROUND_TRIP_MS, Gray, N
 from benchmarks.failover.runs import note, wait_until
 from benchmarks.measuring import python_build, table
 from benchmarks.peers import NATS_CALL_SECONDS_MAX, NatsCaller, RabbitCaller, rabbit_prefetch
-from benchmarks.queues import BODY
+from benchmarks.queue_sets import BODY
 from benchmarks.spawning import HOST, Absent, end, spawn
 from benchmarks.systems import FifoCaller, SqsCaller
 from benchmarks.worker_programs import CELERY_QUEUE, DJANGO_QUEUE, QUEUE, celery_app

@@ -22,8 +22,7 @@ import uvloop
 
 from benchmarks.client import CallError, SqsClient
 from benchmarks.measuring import KINDS, Timings, by_kind, cpu_seconds, python_build, resident_bytes
-from benchmarks.queues import BODY, each, print_rate, use_once
-from benchmarks.scrapes import compare
+from benchmarks.queue_sets import BODY, each, print_rate, use_once
 from shadowq.protocol.limits import MIB
 from shadowq.runtime.open_files import allow_open_files
 from shadowq_tools.local_cluster import status
@@ -36,7 +35,6 @@ STEPS = (
     "status",
     "memory",
     "idle",
-    "scrape",
     "consumers",
     "delete",
     "node",
@@ -87,9 +85,6 @@ class Steps:
     async def idle(self) -> None:
         for minute in range(1, IDLE_MINUTES + 1):
             await self._print_cost(f"idle, minute {minute}", 60)
-
-    async def scrape(self) -> None:
-        await compare(self._cluster, self._client, rounds=8, seconds=15.0, intervals=[15.0])
 
     async def consumers(self) -> None:
         url = await self._client.create_queue("empty")

@@ -25,7 +25,7 @@ import uvloop
 
 from benchmarks.client import SqsClient
 from benchmarks.measuring import by_kind, cpu_seconds, python_build, run_concurrently, table
-from benchmarks.queues import each
+from benchmarks.queue_sets import each
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
 from shadowq_tools.local_cluster.distances import Distances

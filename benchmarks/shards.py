@@ -22,16 +22,29 @@ from pathlib import Path
 import uvloop
 
 from benchmarks.client import SqsClient
-from benchmarks.distant_regions import SETTLE_SECONDS, delays
 from benchmarks.measuring import cpu_seconds, python_build, run_concurrently, table
 from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.latency_relay import RelayedLink, link_name
 from shadowq_tools.local_cluster.plan import REGIONS_DEFAULT
 from shadowq_tools.local_cluster.relayed_cluster import RelayedCluster
 
+NEARER_MS, FARTHER_MS = 40.0, 80.0
+"""Round trips from the first region to the others."""
+SETTLE_SECONDS = 2.0
+"""Until the managers' smoothed round trips have the new delay."""
 POLL_ARRIVES_SECONDS = 0.15
 CALLERS = 32
 """At each manager."""
 BODY = "x" * 256
+
+
+def delays() -> dict[str, RelayedLink]:
+    home, nearer, farther = REGIONS_DEFAULT
+    return {
+        link_name(home, nearer): RelayedLink(round_trip_ms=NEARER_MS),
+        link_name(home, farther): RelayedLink(round_trip_ms=FARTHER_MS),
+        link_name(nearer, farther): RelayedLink(round_trip_ms=FARTHER_MS - NEARER_MS),
+    }
 
 
 async def connect(stack: AsyncExitStack, cluster: LocalCluster) -> dict[str, SqsClient]:

@@ -23,7 +23,7 @@ import uvloop
 
 from benchmarks.client import CallError, SqsClient
 from benchmarks.measuring import KINDS, python_build, resident_bytes
-from benchmarks.queues import each, use_once
+from benchmarks.queue_sets import each, use_once
 from shadowq.protocol.limits import MIB
 from shadowq_tools.cli.arguments import positive_number
 from shadowq_tools.local_cluster.cluster import LocalCluster

@@ -26,7 +26,7 @@ import shadowq
 from benchmarks.client import SqsClient
 from benchmarks.measuring import Timings, Usage, python_build, run_concurrently, table
 from benchmarks.peers import Rabbit
-from benchmarks.queues import BODY
+from benchmarks.queue_sets import BODY
 from benchmarks.spawning import end, group, spawn, wait_for_port
 from benchmarks.worker_programs import QUEUE, celery_app
 from shadowq_tools.local_cluster.cluster import LocalCluster

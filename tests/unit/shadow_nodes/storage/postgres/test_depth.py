@@ -1,4 +1,4 @@
-"""No call takes longer because a queue is deep. benchmarks/postgres_depth.py has the times."""
+"""No call takes longer because a queue is deep."""
 
 from __future__ import annotations
 
