@@ -4,7 +4,7 @@
 
 Both have three replicas. In each round a queue is filled, and a new worker of worker_programs.py empties it, in the
 region of the queue's leader. With events, a monitor's queue is bound, and must have each task's last event afterwards.
-Distance needs root: it is the network of failover/, seen from the region that is 40 ms from both others.
+Distance needs root: it is the network of network.py, seen from the region that is 40 ms from both others.
 """
 
 from __future__ import annotations
@@ -26,15 +26,14 @@ from typing import NamedTuple
 
 from kombu import pools
 
-from benchmarks.failover import peers
-from benchmarks.failover.cluster import SQS_PORT, ShadowQ
-from benchmarks.failover.network import ADDRESS, REGIONS, Network, Processes
-from benchmarks.failover.runs import note, wait_until
-from benchmarks.measuring import Usage, python_build, table
-from benchmarks.peers import Rabbit
-from benchmarks.queue_sets import BODY
-from benchmarks.spawning import HOST, Absent, end, spawn
-from benchmarks.worker_programs import CELERY_QUEUE, celery_app
+from benchmarks.harness import network_peers
+from benchmarks.harness.measuring import Usage, python_build, table
+from benchmarks.harness.network import ADDRESS, REGIONS, Network, Processes
+from benchmarks.harness.network_cluster import SQS_PORT, ShadowQ, note, wait_until
+from benchmarks.harness.peers import Rabbit
+from benchmarks.harness.queue_sets import BODY
+from benchmarks.harness.spawning import HOST, Absent, end, spawn
+from benchmarks.harness.worker_programs import CELERY_QUEUE, celery_app
 from shadowq.contrib.queues import UNIQUE_S, Queues
 from shadowq.contrib.sqs_client import Address, SqsClient
 from shadowq_tools.local_cluster.cluster import LocalCluster
@@ -68,7 +67,7 @@ def near(folder: Path) -> Iterator[dict[str, str]]:
 @contextlib.contextmanager
 def distant(folder: Path) -> Iterator[dict[str, str]]:
     with Network() as network, Processes(network, folder) as processes:
-        for cluster in (peers.Rabbit(processes), ShadowQ(processes)):
+        for cluster in (network_peers.Rabbit(processes), ShadowQ(processes)):
             for region in REGIONS:
                 cluster.start(region)
             for step in (cluster.require_whole, partial(cluster.create, {CELERY_QUEUE: HOME}), cluster.require_leaders):
@@ -76,7 +75,7 @@ def distant(folder: Path) -> Iterator[dict[str, str]]:
         url, as_usual = f"shadowq://{ADDRESS[HOME]}:{SQS_PORT}", {"UniqueSeconds": str(UNIQUE_S)}
         with network.at(HOME):
             SqsClient(Address.parse(url)).call("SetQueueAttributes", QueueUrl=CELERY_QUEUE, Attributes=as_usual)
-            yield {"ShadowQ": url, "RabbitMQ": peers.amqp_url(HOME)}
+            yield {"ShadowQ": url, "RabbitMQ": network_peers.amqp_url(HOME)}
 
 
 @contextlib.contextmanager
@@ -116,7 +115,7 @@ def measure(broker: str, kind: str, tasks: int, folder: Path) -> Result:
         server = stack.enter_context(socket.create_server((HOST, 0)))
         server.settimeout(WAIT_S_MAX)
         arguments = [kind, broker, str(server.getsockname()[1])]
-        worker = spawn([sys.executable, "-m", "benchmarks.worker_programs", *arguments], folder / "workers.log")
+        worker = spawn([sys.executable, "-m", "benchmarks.harness.worker_programs", *arguments], folder / "workers.log")
         stack.callback(lambda: asyncio.run(end([worker])))
         told = stack.enter_context(server.accept()[0])
         told.settimeout(WAIT_S_MAX)

@@ -16,7 +16,7 @@ import time
 from contextlib import closing
 from pathlib import Path
 
-from benchmarks.measuring import python_build, table
+from benchmarks.harness.measuring import python_build, table
 from shadowq_tools.drills.workload import make_client
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.state import SECRET_FILE

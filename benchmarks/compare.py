@@ -15,14 +15,14 @@ from pathlib import Path
 
 import uvloop
 
-from benchmarks import machine_limits, wrk
-from benchmarks.distant_systems import DISTANCE_MS, distant_systems
-from benchmarks.peers import Nats, Rabbit
-from benchmarks.report import plot, text_of
-from benchmarks.rounds import Comparison, Pace
-from benchmarks.spawning import Absent
-from benchmarks.systems import Bare, Moto, Noop, ShadowQ, ShadowQOnPostgres, ShadowQWithTls, System
-from benchmarks.workloads import CYCLE, QUICK, SEND, SMOKE, TAKE, WORKLOADS, Result, Workload
+from benchmarks.harness import machine_limits, wrk
+from benchmarks.harness.distant_systems import DISTANCE_MS, distant_systems
+from benchmarks.harness.peers import Nats, Rabbit
+from benchmarks.harness.report import plot, text_of
+from benchmarks.harness.rounds import Comparison, Pace
+from benchmarks.harness.spawning import Absent
+from benchmarks.harness.systems import Bare, Moto, Noop, ShadowQ, ShadowQOnPostgres, ShadowQWithTls, System
+from benchmarks.harness.workloads import CYCLE, QUICK, SEND, SMOKE, TAKE, WORKLOADS, Result, Workload
 
 SYSTEMS: dict[str, type[System]] = {
     "shadowq": ShadowQ,

@@ -27,8 +27,8 @@ from statistics import mean, stdev
 
 import uvloop
 
-from benchmarks.client import SqsClient
-from benchmarks.measuring import by_kind, cpu_seconds, peak_resident_bytes, run_concurrently, table
+from benchmarks.harness.client import SqsClient
+from benchmarks.harness.measuring import by_kind, cpu_seconds, peak_resident_bytes, run_concurrently, table
 from shadowq.admin import routes
 from shadowq.admin.storage import NodeStorage
 from shadowq.protocol.limits import MIB

@@ -1,6 +1,6 @@
 """Latency from each region, and cycles from a region without the leader: python -m benchmarks.delivery.
 
-Model: the servers run in the network of failover/, which needs root. Region b leads every queue, and a is 40 ms away.
+Model: the servers run in the network of network.py, which needs root. Region b leads every queue, and a is 40 ms away.
 Each client calls its own region's server. For latencies, one message is under way at a time, and its consumer is
 already waiting. For cycles, ShadowQ and NATS alternate, and their ratio is taken per round.
 """
@@ -25,19 +25,18 @@ from typing import Any, NamedTuple
 import uvloop
 
 import shadowq
-from benchmarks.client import SqsClient
-from benchmarks.distant_systems import DISTANCE_MS, HOME
-from benchmarks.failover import peers
-from benchmarks.failover.cluster import GRPC_PORT, SQS_PORT, Cluster, NotYet, ShadowQ
-from benchmarks.failover.network import ADDRESS, REGIONS, ROUND_TRIP_MS, Gray, Network, Processes
-from benchmarks.failover.runs import note, wait_until
-from benchmarks.measuring import python_build, table
-from benchmarks.peers import NATS_CALL_SECONDS_MAX, NatsCaller, RabbitCaller, rabbit_prefetch
-from benchmarks.queue_sets import BODY
-from benchmarks.spawning import HOST, Absent, end, spawn
-from benchmarks.systems import FifoCaller, SqsCaller
-from benchmarks.worker_programs import CELERY_QUEUE, DJANGO_QUEUE, QUEUE, celery_app
-from benchmarks.workloads import WORKLOADS, Bench, Workload
+from benchmarks.harness import network_peers
+from benchmarks.harness.client import SqsClient
+from benchmarks.harness.distant_systems import DISTANCE_MS, HOME
+from benchmarks.harness.measuring import python_build, table
+from benchmarks.harness.network import ADDRESS, REGIONS, ROUND_TRIP_MS, Gray, Network, Processes
+from benchmarks.harness.network_cluster import GRPC_PORT, SQS_PORT, Cluster, NotYet, ShadowQ, note, wait_until
+from benchmarks.harness.peers import NATS_CALL_SECONDS_MAX, NatsCaller, RabbitCaller, rabbit_prefetch
+from benchmarks.harness.queue_sets import BODY
+from benchmarks.harness.spawning import HOST, Absent, end, spawn
+from benchmarks.harness.systems import FifoCaller, SqsCaller
+from benchmarks.harness.worker_programs import CELERY_QUEUE, DJANGO_QUEUE, QUEUE, celery_app
+from benchmarks.harness.workloads import WORKLOADS, Bench, Workload
 from shadowq.contrib.queues import UNIQUE_S
 
 AWAY = "a"
@@ -64,8 +63,8 @@ class Row(NamedTuple):
 
 ROWS = {
     "shadowq": Row("ShadowQ", ShadowQ),
-    "nats": Row("NATS R3", peers.Nats),
-    "rabbitmq": Row("RabbitMQ quorum", peers.Rabbit),
+    "nats": Row("NATS R3", network_peers.Nats),
+    "rabbitmq": Row("RabbitMQ quorum", network_peers.Rabbit),
     "fifo": Row("ShadowQ, FIFO", ShadowQ, "ordered.fifo"),
     "worker": Row("ShadowQ, Worker", ShadowQ, QUEUE, "stream"),
     "celery": Row("ShadowQ, Celery", ShadowQ, CELERY_QUEUE, "celery"),
@@ -90,17 +89,19 @@ class Ends(NamedTuple):
 async def connect(
     stack: AsyncExitStack, row: Row, region: str, callers: int = 1
 ) -> list[SqsCaller | NatsCaller | RabbitCaller]:
-    if row.servers is peers.Nats:
+    if row.servers is network_peers.Nats:
         import nats  # noqa: PLC0415 - a bench-only dependency
 
-        server = await stack.enter_async_context(await nats.connect(f"nats://{ADDRESS[region]}:{peers.NATS_PORT}"))
+        server = await stack.enter_async_context(
+            await nats.connect(f"nats://{ADDRESS[region]}:{network_peers.NATS_PORT}")
+        )
         context = server.jetstream(timeout=NATS_CALL_SECONDS_MAX)
-        pulls = [await context.pull_subscribe_bind(peers.CONSUMER, row.queue) for _ in range(callers)]
+        pulls = [await context.pull_subscribe_bind(network_peers.CONSUMER, row.queue) for _ in range(callers)]
         return [NatsCaller(context, row.queue, pull) for pull in pulls]
-    if row.servers is peers.Rabbit:
+    if row.servers is network_peers.Rabbit:
         import aio_pika  # noqa: PLC0415 - a bench-only dependency
 
-        connection = await stack.enter_async_context(await aio_pika.connect(peers.amqp_url(region)))
+        connection = await stack.enter_async_context(await aio_pika.connect(network_peers.amqp_url(region)))
         channel = await connection.channel()
         await channel.set_qos(prefetch_count=rabbit_prefetch(callers))
         return [RabbitCaller(channel, await channel.get_queue(row.queue))]
@@ -130,14 +131,16 @@ async def open_worker(stack: AsyncExitStack, row: Row, source: str, target: str,
         broker, address = (f"shadowq://{ADDRESS[region]}:{SQS_PORT}" for region in (source, target))
         send = partial(asyncio.to_thread, stack.enter_context(celery_app(broker)).send_task, "work", [BODY])
     else:
-        from benchmarks.django_app import handle  # noqa: PLC0415 - optional
+        from benchmarks.harness.django_app import handle  # noqa: PLC0415 - optional
 
         send, address = partial(asyncio.to_thread, handle.using(backend=source).enqueue, BODY), target
     connected: asyncio.Future[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = asyncio.Future()
     server = await asyncio.start_server(lambda *pair: connected.set_result(pair), HOST, 0)
     stack.callback(server.close)
     arguments = [row.worker, address, str(server.sockets[0].getsockname()[1])]
-    stack.push_async_callback(end, [spawn([sys.executable, "-m", "benchmarks.worker_programs", *arguments], log)])
+    stack.push_async_callback(
+        end, [spawn([sys.executable, "-m", "benchmarks.harness.worker_programs", *arguments], log)]
+    )
     done, writer = await asyncio.wait_for(connected, WAIT_S_MAX)
     stack.callback(writer.close)
 
@@ -214,11 +217,11 @@ async def measure(processes: Processes, rows: list[Row], options: argparse.Names
 def start(processes: Processes, rows: list[Row]) -> list[Cluster]:
     """RabbitMQ takes many round trips to form a cluster. So it starts first, while the network has no delays."""
     queues: dict[Callable[[Processes], Cluster], dict[str, str]] = defaultdict(dict)
-    for row in sorted(rows, key=lambda row: row.servers is not peers.Rabbit):
+    for row in sorted(rows, key=lambda row: row.servers is not network_peers.Rabbit):
         queues[row.servers][row.queue] = HOME
     clusters = [servers(processes) for servers in queues]
     for cluster, homes in zip(clusters, queues.values(), strict=True):
-        if isinstance(cluster, peers.Rabbit):
+        if isinstance(cluster, network_peers.Rabbit):
             processes.network.impair(NO_DELAYS)
         for region in REGIONS:
             cluster.start(region)

@@ -24,8 +24,8 @@ from pathlib import Path
 import msgspec
 import uvloop
 
-from benchmarks.client import SqsClient, send_batch_body
-from benchmarks.measuring import Timings, cpu_seconds, python_build, resident_bytes, run_concurrently, table
+from benchmarks.harness.client import SqsClient, send_batch_body
+from benchmarks.harness.measuring import Timings, cpu_seconds, python_build, resident_bytes, run_concurrently, table
 from shadow_nodes.core.replica_catch_up import LOG_KEPT_MS
 from shadowq.protocol.limits import STANDARD_WINDOW_MESSAGES
 from shadowq_tools.local_cluster.cluster import LocalCluster

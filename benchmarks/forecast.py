@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from random import Random
 from statistics import fmean, quantiles
 
-from benchmarks.forecast_traces import Intervals, plain, traces
+from benchmarks.harness.forecast_traces import Intervals, plain, traces
 from distribution_manager.core.placement.forecast import LastValue, Mean, Smoothing, default_forecast
 from distribution_manager.core.placement.learned_forecast import Learned, Network
 from distribution_manager.forecast_model import OnnxNetwork

@@ -1,6 +1,6 @@
 """The IP traffic between the three regions of an idle cluster, with etcd's: python -m benchmarks.idle_traffic.
 
-It runs in the network of failover/, which needs root.
+It runs in the network of network.py, which needs root.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import time
 from pathlib import Path
 
 from benchmarks.delivery import ROWS, start
-from benchmarks.failover.network import REGIONS, Network, Processes
+from benchmarks.harness.network import REGIONS, Network, Processes
 
 SETTLE_S = 15
 MEASURED_S = 30

@@ -14,7 +14,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 
-from benchmarks.measuring import python_build
+from benchmarks.harness.measuring import python_build
 from shadow_nodes.core.machine import Machine
 from shadowq.protocol.commands import (
     Batch,

@@ -20,9 +20,9 @@ from pathlib import Path
 
 import uvloop
 
-from benchmarks.client import CallError, SqsClient
-from benchmarks.measuring import KINDS, Timings, by_kind, cpu_seconds, python_build, resident_bytes
-from benchmarks.queue_sets import BODY, each, print_rate, use_once
+from benchmarks.harness.client import CallError, SqsClient
+from benchmarks.harness.measuring import KINDS, Timings, by_kind, cpu_seconds, python_build, resident_bytes
+from benchmarks.harness.queue_sets import BODY, each, print_rate, use_once
 from shadowq.protocol.limits import MIB
 from shadowq.runtime.open_files import allow_open_files
 from shadowq_tools.local_cluster import status

@@ -17,7 +17,7 @@ from itertools import combinations
 from pathlib import Path
 from typing import Any
 
-from benchmarks.measuring import python_build
+from benchmarks.harness.measuring import python_build
 from shadowq_tools.drills.workload import make_client
 from shadowq_tools.local_cluster.latency_relay import links_on_a_line
 from shadowq_tools.local_cluster.relayed_cluster import RelayedCluster

@@ -23,9 +23,9 @@ from pathlib import Path
 
 import uvloop
 
-from benchmarks.client import SqsClient
-from benchmarks.measuring import by_kind, cpu_seconds, python_build, run_concurrently, table
-from benchmarks.queue_sets import each
+from benchmarks.harness.client import SqsClient
+from benchmarks.harness.measuring import by_kind, cpu_seconds, python_build, run_concurrently, table
+from benchmarks.harness.queue_sets import each
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
 from shadowq_tools.local_cluster.distances import Distances

@@ -21,8 +21,8 @@ from pathlib import Path
 
 import uvloop
 
-from benchmarks.client import SqsClient
-from benchmarks.measuring import cpu_seconds, python_build, run_concurrently, table
+from benchmarks.harness.client import SqsClient
+from benchmarks.harness.measuring import cpu_seconds, python_build, run_concurrently, table
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.latency_relay import RelayedLink, link_name
 from shadowq_tools.local_cluster.plan import REGIONS_DEFAULT

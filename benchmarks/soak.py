@@ -21,9 +21,9 @@ from pathlib import Path
 
 import uvloop
 
-from benchmarks.client import CallError, SqsClient
-from benchmarks.measuring import KINDS, python_build, resident_bytes
-from benchmarks.queue_sets import each, use_once
+from benchmarks.harness.client import CallError, SqsClient
+from benchmarks.harness.measuring import KINDS, python_build, resident_bytes
+from benchmarks.harness.queue_sets import each, use_once
 from shadowq.protocol.limits import MIB
 from shadowq_tools.cli.arguments import positive_number
 from shadowq_tools.local_cluster.cluster import LocalCluster

@@ -12,9 +12,9 @@ import tempfile
 import time
 from pathlib import Path
 
-from benchmarks.client import SqsClient
-from benchmarks.measuring import by_kind, cpu_seconds, peak_resident_bytes, python_build, table
-from benchmarks.spawning import end, spawn
+from benchmarks.harness.client import SqsClient
+from benchmarks.harness.measuring import by_kind, cpu_seconds, peak_resident_bytes, python_build, table
+from benchmarks.harness.spawning import end, spawn
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.ports import free_ports
 

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
-from benchmarks.measuring import python_build
+from benchmarks.harness.measuring import python_build
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, ShardWrite, Store
 from shadow_nodes.storage.database.sqlite import SqliteStore
 from shadow_nodes.storage.log_store import LogStore

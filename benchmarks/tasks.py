@@ -22,9 +22,9 @@ from typing import Any
 
 import uvloop
 
-from benchmarks.client import SqsClient, send_batch_body
 from benchmarks.depth import BATCH, FILLERS, MIB, Bench
-from benchmarks.measuring import by_kind, cpu_seconds, python_build, resident_bytes, run_concurrently, table
+from benchmarks.harness.client import SqsClient, send_batch_body
+from benchmarks.harness.measuring import by_kind, cpu_seconds, python_build, resident_bytes, run_concurrently, table
 from shadow_nodes.core.machine import Machine
 from shadowq.protocol import commands
 from shadowq.protocol.commands import Content

@@ -8,7 +8,7 @@ import timeit
 from collections.abc import Callable
 from functools import partial
 
-from benchmarks.measuring import python_build
+from benchmarks.harness.measuring import python_build
 from distribution_manager.access.principals import Principal
 from distribution_manager.queues.message_validation import content_bytes
 from distribution_manager.usage.counts import Counts

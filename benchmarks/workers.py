@@ -23,12 +23,12 @@ from typing import NamedTuple
 import uvloop
 
 import shadowq
-from benchmarks.client import SqsClient
-from benchmarks.measuring import Timings, Usage, python_build, run_concurrently, table
-from benchmarks.peers import Rabbit
-from benchmarks.queue_sets import BODY
-from benchmarks.spawning import end, group, spawn, wait_for_port
-from benchmarks.worker_programs import QUEUE, celery_app
+from benchmarks.harness.client import SqsClient
+from benchmarks.harness.measuring import Timings, Usage, python_build, run_concurrently, table
+from benchmarks.harness.peers import Rabbit
+from benchmarks.harness.queue_sets import BODY
+from benchmarks.harness.spawning import end, group, spawn, wait_for_port
+from benchmarks.harness.worker_programs import QUEUE, celery_app
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.ports import LOOPBACK, free_ports
 
@@ -90,7 +90,7 @@ async def measure(system: System, tasks: int, folder: Path) -> tuple[float, ...]
     await run_concurrently(32, system.submit, calls=tasks + 1)
     connected: asyncio.Future[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = asyncio.Future()
     server = await asyncio.start_server(lambda *pair: connected.set_result(pair), LOOPBACK, 0)
-    command = ["-m", "benchmarks.worker_programs", *system.worker, str(server.sockets[0].getsockname()[1])]
+    command = ["-m", "benchmarks.harness.worker_programs", *system.worker, str(server.sockets[0].getsockname()[1])]
     worker = spawn([sys.executable, *command], folder / "workers.log")
 
     def clocks() -> tuple[float, ...]:

@@ -15,8 +15,10 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from benchmarks.failover.cluster import ShadowQ
-from benchmarks.failover.command_line import (
+from benchmarks.failover.outside import CONTRAST
+from benchmarks.failover.runs import BEFORE_S, Line, measure, measure_price
+from benchmarks.failover.scenarios import PEERS_DEFAULT, SCENARIOS
+from benchmarks.harness.command_line import (
     SYSTEMS,
     exit_status,
     hardware,
@@ -25,11 +27,9 @@ from benchmarks.failover.command_line import (
     print_row,
     processes_for,
 )
-from benchmarks.failover.network import Network
-from benchmarks.failover.outside import CONTRAST
-from benchmarks.failover.runs import BEFORE_S, Line, measure, measure_price, note
-from benchmarks.failover.scenarios import PEERS_DEFAULT, SCENARIOS
-from benchmarks.spawning import Absent
+from benchmarks.harness.network import Network
+from benchmarks.harness.network_cluster import ShadowQ, note
+from benchmarks.harness.spawning import Absent
 
 COUNTS = ("slowest message, s", "messages", "failed calls", "lost", "duplicated")
 

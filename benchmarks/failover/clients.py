@@ -18,12 +18,12 @@ from typing import Any
 import uvloop
 
 import shadowq
-from benchmarks.client import SqsClient
 from benchmarks.failover import peer_clients
-from benchmarks.failover.cluster import GRPC_PORT, SQS_PORT, addresses
 from benchmarks.failover.history import Recorder
 from benchmarks.failover.load import BATCH, PATIENCE_S, PAUSE_S, repeat
-from benchmarks.failover.network import ADDRESS
+from benchmarks.harness.client import SqsClient
+from benchmarks.harness.network import ADDRESS
+from benchmarks.harness.network_cluster import GRPC_PORT, SQS_PORT, addresses
 from shadowq.runtime.open_files import allow_open_files
 
 VISITS_PER_S = 150

@@ -9,10 +9,9 @@ import sys
 import time
 from pathlib import Path
 
-from benchmarks.failover.cluster import SQS_PORT, NotYet, ShadowQ, addresses
-from benchmarks.failover.network import ADDRESS, OUTSIDE, REGIONS, Processes
-from benchmarks.failover.scenarios import FAILING
-from benchmarks.spawning import HOST, Absent
+from benchmarks.harness.network import ADDRESS, FAILING, OUTSIDE, REGIONS, Processes
+from benchmarks.harness.network_cluster import SQS_PORT, NotYet, ShadowQ, addresses
+from benchmarks.harness.spawning import HOST, Absent
 
 TEXTS = {
     "boto3": "boto3 through `shadowq proxy`",

@@ -9,8 +9,8 @@ from typing import Any
 
 from benchmarks.failover.history import Recorder
 from benchmarks.failover.load import BATCH, PATIENCE_S, repeat
-from benchmarks.failover.network import ADDRESS, REGIONS
-from benchmarks.failover.peers import CONSUMER, NATS_PORT, amqp_url
+from benchmarks.harness.network import ADDRESS, REGIONS
+from benchmarks.harness.network_peers import CONSUMER, NATS_PORT, amqp_url
 
 NATS_TIMEOUT_S = 1.0
 """Of one attempt. The library's 5 s would add to the election's time."""

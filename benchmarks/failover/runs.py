@@ -11,15 +11,15 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
 from benchmarks.failover import outside
-from benchmarks.failover.cluster import Cluster, NotYet, ShadowQ
 from benchmarks.failover.history import STOP_FILE, History
-from benchmarks.failover.network import OUTSIDE, REGIONS, WAYS, Processes
-from benchmarks.failover.scenarios import FAILING, Scenario
+from benchmarks.failover.scenarios import Scenario
+from benchmarks.harness.network import FAILING, OUTSIDE, REGIONS, WAYS, Processes
+from benchmarks.harness.network_cluster import POLL_S, Cluster, NotYet, ShadowQ, note, start_cluster, wait_until
 
 BEFORE_S = 0.5
 AFTER_S = 2.0
@@ -27,13 +27,10 @@ AFTER_S = 2.0
 FLAP_DARK_S, FLAP_BACK_S = 2.0, 1.0
 PAUSED_S, RUNNING_S = 0.18, 0.02
 THROTTLED = ("manager", "node", "nats", "rabbit")
-WAIT_S_MAX = 180.0
-WAIT_NOTE_S = 15.0
 DRAIN_S_MAX = 45.0
 """Longer than every system's visibility timeout. A message that has not come by then is lost."""
 LINGER_S = 0.5
 """Consumers go on so long after the last message, for copies of it."""
-POLL_S = 0.2
 PRICE_LOSS = 0.01
 
 
@@ -45,28 +42,6 @@ class Line:
     queue: str
     history: History
     spans: list[tuple[float, float]] = field(default_factory=list)
-
-
-def note(text: str) -> None:
-    print(f"  {text}", file=sys.stderr, flush=True)
-
-
-def wait_until(processes: Processes, holds: Callable[[], object]) -> None:
-    """Calls ``holds`` until it raises nothing. Raises RuntimeError."""
-    deadline_s, note_s = time.monotonic() + WAIT_S_MAX, time.monotonic() + WAIT_NOTE_S
-    while True:
-        processes.check()
-        try:
-            holds()
-        except Exception as error:
-            if time.monotonic() > deadline_s:
-                raise RuntimeError(f"after {WAIT_S_MAX:.0f} s still: {error!r}") from error
-            if time.monotonic() > note_s:
-                note(f"waiting: {error!r}")
-                note_s += WAIT_NOTE_S
-            time.sleep(POLL_S)
-        else:
-            return
 
 
 def measure(processes: Processes, cluster: Cluster, scenario: Scenario, runs: range, fault_s: float) -> list[Line]:
@@ -134,14 +109,6 @@ def measure_price(processes: Processes, minutes: float) -> tuple[Line, int]:
     count = takeovers() - before
     _reconcile(processes, [line])
     return line, count
-
-
-def start_cluster(processes: Processes, cluster: Cluster, queues: Mapping[str, str]) -> None:
-    processes.network.drop({})
-    for region in REGIONS:
-        cluster.start(region)
-    wait_until(processes, cluster.require_whole)
-    wait_until(processes, lambda: cluster.create(queues))
 
 
 def _start_clients(processes: Processes, client: str, text: str, callers: Mapping[str, Sequence[str]]) -> Line:

@@ -5,11 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from benchmarks.failover.network import LINK_PORT, NODE_PORT, OUTSIDE, WAYS, Gray, Way
+from benchmarks.harness.network import DARK, FAILING, LINK_PORT, NODE_PORT, OUTSIDE, WAYS, Gray, Way
 
-FAILING = "a"
 LARGE_BODY_BYTES = 256 * 1024
-DARK = {way: 1.0 for way in WAYS if FAILING in way}
 FAR = {way: Gray(ms) for (a, b), ms in {"ab": 15, "bc": 65, "ac": 70}.items() for way in ((a, b), (b, a))}
 SMALL_PACKETS = dict.fromkeys(DARK, Gray(packet_bytes_max=1_200))
 SLOW = dict.fromkeys(DARK, Gray(added_ms=400))

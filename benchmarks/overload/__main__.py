@@ -15,7 +15,7 @@ from pathlib import Path
 
 import msgspec
 
-from benchmarks.failover.command_line import (
+from benchmarks.harness.command_line import (
     SYSTEMS,
     exit_status,
     hardware,
@@ -24,12 +24,12 @@ from benchmarks.failover.command_line import (
     print_row,
     processes_for,
 )
-from benchmarks.failover.network import Network
+from benchmarks.harness.network import Network
+from benchmarks.harness.spawning import Absent
 from benchmarks.overload.contract import figures_of, misses
 from benchmarks.overload.mixes import COMPARED, MIXES
 from benchmarks.overload.results import HEADS, Row, remarks
 from benchmarks.overload.testbed import Testbed
-from benchmarks.spawning import Absent
 from shadowq.client.admin import ClusterError
 
 RESULTS = Path(__file__).parent.with_name("results")

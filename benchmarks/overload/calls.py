@@ -11,8 +11,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
-from benchmarks.credentials import Credentials
-from benchmarks.measuring import Timings
+from benchmarks.harness.credentials import Credentials
+from benchmarks.harness.measuring import Timings
 
 Outcome = Literal["ok", "refused", "failed", "held"]
 """A call is ``refused`` if the server asked the client to back off at every attempt. It has ``failed`` after any other

@@ -10,7 +10,7 @@ import os
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from benchmarks.spawning import Absent
+from benchmarks.harness.spawning import Absent
 
 ROOT = Path("/sys/fs/cgroup")
 QUOTA_US = 1_000

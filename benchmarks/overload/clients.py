@@ -14,10 +14,10 @@ from http import HTTPStatus
 
 import msgspec
 
-from benchmarks.client import CallError, SqsClient
-from benchmarks.failover.cluster import SQS_PORT
-from benchmarks.failover.network import ADDRESS
-from benchmarks.failover.peers import NATS_PORT, amqp_url
+from benchmarks.harness.client import CallError, SqsClient
+from benchmarks.harness.network import ADDRESS
+from benchmarks.harness.network_cluster import SQS_PORT
+from benchmarks.harness.network_peers import NATS_PORT, amqp_url
 from benchmarks.overload.calls import Load
 
 NATS_TIMEOUT_S = 3600

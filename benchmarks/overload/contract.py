@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from benchmarks.measuring import MIB
+from benchmarks.harness.measuring import MIB
 from benchmarks.overload.calls import latency_ms, with_outcome
 from benchmarks.overload.sdk import TIMEOUT_S
 from benchmarks.overload.testbed import Measurement

@@ -19,7 +19,7 @@ from multiprocessing.connection import Connection
 
 import uvloop
 
-from benchmarks.failover.network import Network, die_with_parent, raise_priority
+from benchmarks.harness.network import Network, die_with_parent, raise_priority
 from benchmarks.overload.calls import Call, Load, Outcome
 from benchmarks.overload.clients import CLIENTS, MakeAttempt
 from benchmarks.overload.sdk import Sdk

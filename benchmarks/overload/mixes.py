@@ -10,9 +10,8 @@ from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
-from benchmarks.failover.cluster import LAG_ENTRIES_MAX, ShadowQ
-from benchmarks.failover.network import REGIONS
-from benchmarks.failover.scenarios import DARK
+from benchmarks.harness.network import DARK, REGIONS
+from benchmarks.harness.network_cluster import LAG_ENTRIES_MAX, ShadowQ
 from benchmarks.overload import contract
 from benchmarks.overload.calls import RAMP_SHARE, Load, goodput_per_s, longest_gap_s
 from benchmarks.overload.cgroups import slow_cpu, slow_disk

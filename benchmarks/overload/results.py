@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from benchmarks.measuring import Timings
+from benchmarks.harness.measuring import Timings
 from benchmarks.overload.calls import with_outcome
 from benchmarks.overload.testbed import Measurement
 

@@ -11,7 +11,7 @@ import asyncio
 import random
 import time
 
-from benchmarks.client import new_invocation
+from benchmarks.harness.client import new_invocation
 from benchmarks.overload.calls import Outcome, Pool
 from benchmarks.overload.clients import MakeAttempt, Refused, Unavailable
 

@@ -8,12 +8,11 @@ import time
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 
-from benchmarks.client import Json, SqsClient
-from benchmarks.credentials import Credentials
-from benchmarks.failover.cluster import Cluster, ShadowQ
-from benchmarks.failover.network import REGIONS, Processes
-from benchmarks.failover.runs import start_cluster, wait_until
-from benchmarks.measuring import peak_resident_bytes
+from benchmarks.harness.client import Json, SqsClient
+from benchmarks.harness.credentials import Credentials
+from benchmarks.harness.measuring import peak_resident_bytes
+from benchmarks.harness.network import REGIONS, Processes
+from benchmarks.harness.network_cluster import Cluster, ShadowQ, start_cluster, wait_until
 from benchmarks.overload.calls import RAMP_SHARE, Call, Load, Pool, goodput_per_s, with_outcome
 from benchmarks.overload.clients import endpoint, queue_url
 from benchmarks.overload.generator import Meanwhile, offer

@@ -9,8 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from benchmarks.client import SqsClient
-from benchmarks.measuring import run_concurrently
+from benchmarks.harness.client import SqsClient
+from benchmarks.harness.measuring import run_concurrently
 
 TOOLS = Path(__file__).parents[2] / "tools" / "console"
 AXE = TOOLS / "node_modules" / "axe-core" / "axe.min.js"

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from benchmarks.client import CallError, SqsClient
+from benchmarks.harness.client import CallError, SqsClient
 from shadowq_tools.drills.history import DRAINED, CallOutcome, ReceivedCopy, RecordedCall, Recorder
 
 BATCH = 5

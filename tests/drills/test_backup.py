@@ -22,7 +22,7 @@ from typing import Any
 
 import pytest
 
-from benchmarks.client import CallError, SqsClient
+from benchmarks.harness.client import CallError, SqsClient
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.backups import Place, shadowq
 from tests.waiting import wait_for

@@ -14,8 +14,8 @@ from typing import Any
 import boto3
 import pytest
 
-from benchmarks.client import SqsClient
-from benchmarks.measuring import run_concurrently
+from benchmarks.harness.client import SqsClient
+from benchmarks.harness.measuring import run_concurrently
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq_tools.cli.cluster_selection import admin_client
 from shadowq_tools.cli.program import build_parser, main

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.client import SqsClient
+from benchmarks.harness.client import SqsClient
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
 from shadowq_tools.local_cluster.ports import free_ports

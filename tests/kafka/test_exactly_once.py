@@ -11,7 +11,7 @@ from random import Random
 
 import pytest
 
-from benchmarks.client import SqsClient
+from benchmarks.harness.client import SqsClient
 from shadowq.protocol.bridging import REQUEST_MESSAGES_MAX
 from shadowq_tools.bridge.records import Record
 from shadowq_tools.cli import main

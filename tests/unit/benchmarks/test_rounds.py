@@ -6,9 +6,9 @@ import asyncio
 from contextlib import AsyncExitStack
 from pathlib import Path
 
-from benchmarks.rounds import Comparison, Pace
-from benchmarks.systems import Caller, SqsSystem
-from benchmarks.workloads import CYCLE, SEND, Workload
+from benchmarks.harness.rounds import Comparison, Pace
+from benchmarks.harness.systems import Caller, SqsSystem
+from benchmarks.harness.workloads import CYCLE, SEND, Workload
 
 
 class Queue:

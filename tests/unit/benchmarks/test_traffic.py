@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from benchmarks.traffic import Traffic
+from benchmarks.harness.traffic import Traffic
 
 SENT_BYTES = 1_234_567
 ANSWERED_BYTES = 89

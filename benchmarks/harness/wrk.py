@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from benchmarks.client import AUTHORIZATION, SqsClient
+from benchmarks.harness.client import AUTHORIZATION, SqsClient
 
 _SCRIPT = """
 wrk.method = "POST"

@@ -1,6 +1,6 @@
 """The replicated systems of the comparison, with their regions 40 ms apart.
 
-Model: the servers run in the network of failover/, which needs root. The client and every queue's leader are in the
+Model: the servers run in the network of network.py, which needs root. The client and every queue's leader are in the
 region that is 40 ms from both others. Clients and queues are the same as without distance.
 """
 
@@ -11,12 +11,12 @@ import contextlib
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from benchmarks.failover import cluster, peers
-from benchmarks.failover.network import ADDRESS, REGIONS, Network, Processes
-from benchmarks.failover.runs import wait_until
-from benchmarks.peers import Nats, Rabbit
-from benchmarks.systems import ShadowQ, System
-from benchmarks.traffic import Regions
+from benchmarks.harness import network_cluster, network_peers
+from benchmarks.harness.network import ADDRESS, REGIONS, Network, Processes
+from benchmarks.harness.network_cluster import wait_until
+from benchmarks.harness.peers import Nats, Rabbit
+from benchmarks.harness.systems import ShadowQ, System
+from benchmarks.harness.traffic import Regions
 
 HOME = "b"
 DISTANCE_MS = 40
@@ -25,7 +25,7 @@ DISTANCE_MS = 40
 class Distant:
     """Replaces the servers of a System by ``servers``."""
 
-    servers: Callable[[Processes], cluster.Cluster]
+    servers: Callable[[Processes], network_cluster.Cluster]
 
     def __init__(self, network: Network) -> None:
         super().__init__()
@@ -53,22 +53,22 @@ class Distant:
 
 
 class DistantShadowQ(Distant, ShadowQ):
-    servers = cluster.ShadowQ
-    endpoint = f"http://{ADDRESS[HOME]}:{cluster.SQS_PORT}"
+    servers = network_cluster.ShadowQ
+    endpoint = f"http://{ADDRESS[HOME]}:{network_cluster.SQS_PORT}"
 
     def attributes(self) -> dict[str, str]:
         return {"PreferredPrimaryRegion": HOME}
 
 
 class DistantNats(Distant, Nats):
-    servers = peers.Nats
-    url = f"nats://{ADDRESS[HOME]}:{peers.NATS_PORT}"
+    servers = network_peers.Nats
+    url = f"nats://{ADDRESS[HOME]}:{network_peers.NATS_PORT}"
     leader = f"bench{HOME}"
 
 
 class DistantRabbit(Distant, Rabbit):
-    servers = peers.Rabbit
-    url = peers.amqp_url(HOME)
+    servers = network_peers.Rabbit
+    url = network_peers.amqp_url(HOME)
 
 
 @contextlib.contextmanager

@@ -7,8 +7,8 @@ import itertools
 import time
 from collections.abc import Awaitable, Callable, Iterable
 
-from benchmarks.client import SqsClient
-from benchmarks.measuring import Timings
+from benchmarks.harness.client import SqsClient
+from benchmarks.harness.measuring import Timings
 
 CALLERS = 32
 BODY = "x" * 512

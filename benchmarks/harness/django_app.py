@@ -6,9 +6,9 @@ import django
 from django.conf import settings
 from django.core.management import call_command
 
-from benchmarks.failover.cluster import SQS_PORT
-from benchmarks.failover.network import ADDRESS, REGIONS
-from benchmarks.worker_programs import DJANGO_QUEUE, Work
+from benchmarks.harness.network import ADDRESS, REGIONS
+from benchmarks.harness.network_cluster import SQS_PORT
+from benchmarks.harness.worker_programs import DJANGO_QUEUE, Work
 
 _BACKEND = {"BACKEND": "shadowq.contrib.django.backend.ShadowQBackend", "QUEUES": [DJANGO_QUEUE]}
 settings.configure(

@@ -13,11 +13,11 @@ import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from benchmarks.failover.cluster import Cluster, ShadowQ
-from benchmarks.failover.network import STOP_SIGNALS, Network, Processes
-from benchmarks.failover.peers import Nats, Rabbit
-from benchmarks.measuring import python_build
-from benchmarks.spawning import Absent
+from benchmarks.harness.measuring import python_build
+from benchmarks.harness.network import STOP_SIGNALS, Network, Processes
+from benchmarks.harness.network_cluster import Cluster, ShadowQ
+from benchmarks.harness.network_peers import Nats, Rabbit
+from benchmarks.harness.spawning import Absent
 from shadowq.runtime.open_files import allow_open_files
 
 SYSTEMS: dict[str, type[Cluster]] = {"shadowq": ShadowQ, "nats": Nats, "rabbitmq": Rabbit}

@@ -15,11 +15,11 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from benchmarks.credentials import Credentials
-from benchmarks.measuring import run_concurrently
-from benchmarks.spawning import HOST, Absent, Spawned, group, installed_program, spawn, wait_for, wait_for_port
-from benchmarks.systems import FEW_QUEUES_MAX, REPLICAS, Caller
-from benchmarks.traffic import Regions
+from benchmarks.harness.credentials import Credentials
+from benchmarks.harness.measuring import run_concurrently
+from benchmarks.harness.spawning import HOST, Absent, Spawned, group, installed_program, spawn, wait_for, wait_for_port
+from benchmarks.harness.systems import FEW_QUEUES_MAX, REPLICAS, Caller
+from benchmarks.harness.traffic import Regions
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 from shadowq_tools.local_cluster.ports import free_ports
 

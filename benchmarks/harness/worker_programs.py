@@ -1,4 +1,4 @@
-"""The workers of the benchmarks: ``python -m benchmarks.worker_programs KIND ADDRESS PORT``.
+"""The workers of the benchmarks: ``python -m benchmarks.harness.worker_programs KIND ADDRESS PORT``.
 
 Each is one process that holds up to HELD tasks, and confirms a task after its work.
 The work is to write a byte to PORT. For Django, ADDRESS is a backend of django_app.py.
@@ -15,7 +15,7 @@ from typing import Any
 import uvloop
 
 import shadowq
-from benchmarks.client import SqsClient
+from benchmarks.harness.client import SqsClient
 
 QUEUE = "work"
 CELERY_QUEUE = "celery-work"
@@ -90,7 +90,7 @@ def main(kind: str, address: str, port: str) -> None:
     if kind in CELERY_SETTINGS:
         run_celery(address, lambda: told.send(b"."), kind)
     elif kind == "django":
-        from benchmarks import django_app  # noqa: PLC0415 - optional
+        from benchmarks.harness import django_app  # noqa: PLC0415 - optional
 
         django_app.run_worker(address, lambda: told.send(b"."))
     else:

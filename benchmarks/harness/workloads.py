@@ -15,9 +15,9 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from typing import Any
 
-from benchmarks.measuring import Timings, Usage, cpu_seconds, run_concurrently
-from benchmarks.systems import Caller, System
-from benchmarks.traffic import Traffic
+from benchmarks.harness.measuring import Timings, Usage, cpu_seconds, run_concurrently
+from benchmarks.harness.systems import Caller, System
+from benchmarks.harness.traffic import Traffic
 
 SEND, TAKE, CYCLE = "send", "receive+delete", "cycle"
 WARM_UP_CALLS = 20

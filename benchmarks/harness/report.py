@@ -9,8 +9,8 @@ import statistics
 from pathlib import Path
 from typing import Any
 
-from benchmarks.measuring import table
-from benchmarks.workloads import CYCLE
+from benchmarks.harness.measuring import table
+from benchmarks.harness.workloads import CYCLE
 
 Result = dict[str, Any]
 Group = tuple[str, str]

@@ -1,8 +1,10 @@
 """Minimal servers, which show the best that is possible with these protocols and libraries.
 
-    python -m benchmarks.minimal_servers noop PORT            HTTP only: reads a request and answers it
-    python -m benchmarks.minimal_servers manager PORT N N N   HTTP, one sequencer, three nodes, majority acknowledgement
-    python -m benchmarks.minimal_servers node PORT FILE       one WebSocket, one SQLite transaction with fsync per entry
+Run ``python -m benchmarks.harness.minimal_servers`` with one of these:
+
+    noop PORT            HTTP only: reads a request and answers it
+    manager PORT N N N   HTTP, one sequencer, three nodes, majority acknowledgement
+    node PORT FILE       one WebSocket, one SQLite transaction with fsync per entry
 
 They have no state machine, parsing or signatures, and know only SendMessage and SendMessageBatch.
 """

@@ -29,7 +29,7 @@ from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple, Self
 
-from benchmarks.spawning import Absent, group, spawn
+from benchmarks.harness.spawning import Absent, group, spawn
 from shadowq_tools.local_cluster import child
 
 REGIONS = ("a", "b", "c")
@@ -52,6 +52,10 @@ ROUND_TRIP_MS = {
 Way = tuple[str, str]
 """(source, target)"""
 WAYS: tuple[Way, ...] = (*ROUND_TRIP_MS, *((target, source) for source, target in ROUND_TRIP_MS))
+FAILING = "a"
+"""Faults hit this region, which has etcd's leader."""
+DARK = {way: 1.0 for way in WAYS if FAILING in way}
+"""With this loss, it sends and hears nothing."""
 
 
 class Gray(NamedTuple):

@@ -1,4 +1,4 @@
-"""NATS JetStream and RabbitMQ in the three regions, with their default timeouts. peer_clients.py calls them."""
+"""NATS JetStream and RabbitMQ in the three regions, with their default timeouts."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from collections.abc import Awaitable, Callable, Mapping
 from operator import methodcaller
 from typing import Any
 
-from benchmarks.failover.cluster import LAG_ENTRIES_MAX, NotYet
-from benchmarks.failover.network import ADDRESS, REGIONS, Processes
-from benchmarks.peers import NATS_CONFIG, RABBIT_BIN, RABBIT_CONFIG
-from benchmarks.spawning import Absent, installed_program, wait_for
+from benchmarks.harness.network import ADDRESS, REGIONS, Processes
+from benchmarks.harness.network_cluster import LAG_ENTRIES_MAX, NotYet
+from benchmarks.harness.peers import NATS_CONFIG, RABBIT_BIN, RABBIT_CONFIG
+from benchmarks.harness.spawning import Absent, installed_program, wait_for
 
 NATS_PORT, NATS_ROUTE_PORT, AMQP_PORT, EPMD_PORT = 4222, 6222, 5672, 4369
 CONSUMER = "taker"

@@ -1,4 +1,4 @@
-"""A queue service in three regions of the network: what the benchmark needs of one, and ShadowQ."""
+"""A queue service in three regions of the network: what a benchmark needs of one, and ShadowQ."""
 
 from __future__ import annotations
 
@@ -7,16 +7,16 @@ import http.client
 import json
 import secrets
 import sys
-from collections.abc import Mapping
+import time
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Protocol
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from benchmarks.client import SqsClient
-from benchmarks.credentials import Credentials
-from benchmarks.failover.network import ADDRESS, LINK_PORT, NODE_PORT, REGIONS, Processes
-from benchmarks.failover.scenarios import FAILING
+from benchmarks.harness.client import SqsClient
+from benchmarks.harness.credentials import Credentials
+from benchmarks.harness.network import ADDRESS, FAILING, LINK_PORT, NODE_PORT, REGIONS, Processes
 from shadowq.client.admin import AdminClient
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq_tools.local_cluster.embedded_etcd import find_etcd
@@ -25,6 +25,9 @@ SQS_PORT, GRPC_PORT, ETCD_PORT, ETCD_PEER_PORT = 9324, 9724, 2379, 2380
 ETCD_TIMING = ["--heartbeat-interval=200", "--election-timeout=2000"]
 """As in docs/production.md."""
 ETCD_TIMEOUT_S = 5.0
+WAIT_S_MAX = 180.0
+WAIT_NOTE_S = 15.0
+POLL_S = 0.2
 MOVES_AT_ONCE = 64
 LAG_ENTRIES_MAX = 20
 """A replica under load is always some entries behind."""
@@ -39,7 +42,7 @@ class Cluster(Protocol):
 
     name: str
     client: str
-    """Its kind in clients.py."""
+    """The name of its client, which each benchmark defines."""
     fault_s: float
     """Long enough for its elections."""
 
@@ -53,6 +56,36 @@ class Cluster(Protocol):
 
     def require_leaders(self) -> None:
         """Returns only if it has seen every leader in its region, with current replicas. Moves those that are not."""
+
+
+def note(text: str) -> None:
+    print(f"  {text}", file=sys.stderr, flush=True)
+
+
+def wait_until(processes: Processes, holds: Callable[[], object]) -> None:
+    """Calls ``holds`` until it raises nothing. Raises RuntimeError."""
+    deadline_s, note_s = time.monotonic() + WAIT_S_MAX, time.monotonic() + WAIT_NOTE_S
+    while True:
+        processes.check()
+        try:
+            holds()
+        except Exception as error:
+            if time.monotonic() > deadline_s:
+                raise RuntimeError(f"after {WAIT_S_MAX:.0f} s still: {error!r}") from error
+            if time.monotonic() > note_s:
+                note(f"waiting: {error!r}")
+                note_s += WAIT_NOTE_S
+            time.sleep(POLL_S)
+        else:
+            return
+
+
+def start_cluster(processes: Processes, cluster: Cluster, queues: Mapping[str, str]) -> None:
+    processes.network.drop({})
+    for region in REGIONS:
+        cluster.start(region)
+    wait_until(processes, cluster.require_whole)
+    wait_until(processes, lambda: cluster.create(queues))
 
 
 def addresses(port: int) -> list[str]:

@@ -16,10 +16,10 @@ from typing import Any, Protocol
 
 import msgspec
 
-from benchmarks.client import SqsClient, send_batch_body
-from benchmarks.credentials import Credentials
-from benchmarks.spawning import HOST, Absent, Spawned, group, installed_program, spawn, wait_for_port
-from benchmarks.traffic import Regions
+from benchmarks.harness.client import SqsClient, send_batch_body
+from benchmarks.harness.credentials import Credentials
+from benchmarks.harness.spawning import HOST, Absent, Spawned, group, installed_program, spawn, wait_for_port
+from benchmarks.harness.traffic import Regions
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
 from shadowq_tools.local_cluster.plan import REGIONS_DEFAULT
@@ -293,7 +293,7 @@ class Noop(MinimalServer):
     async def start(self, folder: Path) -> None:
         port = free_ports(1)[0]
         self._processes.append(
-            spawn([sys.executable, "-m", "benchmarks.minimal_servers", "noop", str(port)], folder / "noop.log")
+            spawn([sys.executable, "-m", "benchmarks.harness.minimal_servers", "noop", str(port)], folder / "noop.log")
         )
         self.endpoint = f"http://{HOST}:{port}"
         await wait_for_port(port, self.name)
@@ -305,7 +305,7 @@ class Bare(MinimalServer):
 
     async def start(self, folder: Path) -> None:
         port, *nodes = free_ports(1 + REPLICAS)
-        program = [sys.executable, "-m", "benchmarks.minimal_servers"]
+        program = [sys.executable, "-m", "benchmarks.harness.minimal_servers"]
         for node in nodes:
             database = folder / f"bare-{node}.db"
             self._processes.append(spawn([*program, "node", str(node), str(database)], folder / "bare-node.log"))

@@ -6,7 +6,7 @@ import json
 import secrets
 from pathlib import Path
 
-from benchmarks.spawning import HOST
+from benchmarks.harness.spawning import HOST
 from shadowq.contrib.sqs_client import Address
 from shadowq.net.certificates import client_tls
 from shadowq_tools.production.authority import Authority

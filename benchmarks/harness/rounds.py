@@ -21,11 +21,11 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 
-from benchmarks import wrk
-from benchmarks.measuring import Usage, python_build
-from benchmarks.spawning import Absent
-from benchmarks.systems import FEW_QUEUES_MAX, SqsSystem, System
-from benchmarks.workloads import CYCLE, SEND, Bench, DeepQueues, Result, Workload, run_workload
+from benchmarks.harness import wrk
+from benchmarks.harness.measuring import Usage, python_build
+from benchmarks.harness.spawning import Absent
+from benchmarks.harness.systems import FEW_QUEUES_MAX, SqsSystem, System
+from benchmarks.harness.workloads import CYCLE, SEND, Bench, DeepQueues, Result, Workload, run_workload
 
 WORKLOAD_SECONDS_MAX = 60.0
 """A measurement may take this, and 20 times its planned time."""

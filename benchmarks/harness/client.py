@@ -21,7 +21,7 @@ import msgspec
 from shadowq.contrib.sqs_client import _signed_headers
 
 if TYPE_CHECKING:
-    from benchmarks.credentials import Credentials
+    from benchmarks.harness.credentials import Credentials
 
 Json = dict[str, Any]
 
