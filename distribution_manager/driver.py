@@ -4,7 +4,6 @@ Model: callbacks from links, etcd and clients call the core. A *turn* begins wit
 the core. Everything that arrives in one turn shares log entries, frames and read-index rounds. A turn lasts one round
 of the loop, or longer while clients' calls keep coming or are expected: a busy manager makes few, large entries.
 A manager's only client never waits if it makes one call at a time. Answers are given out after each round.
-Behind a backlog, rounds are long. A quiet call is then sent on at once, and answered at once.
 """
 
 from __future__ import annotations
@@ -28,8 +27,8 @@ from distribution_manager.core.environment import Work
 from distribution_manager.core.events import Event
 from distribution_manager.core.limits import ENTRY_FULL_OPERATIONS
 from distribution_manager.core.manager import CoreConfig, ManagerCore
-from distribution_manager.core.overload.cpu_scheduler import SLOW_TURN_MS, Ticket
-from distribution_manager.core.overload.fair_queue import FlowId
+from distribution_manager.core.overload.cpu_scheduler import OnTurn, Ticket
+from distribution_manager.core.overload.fair_queue import FlowId, Waiter
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.sharding.queue_poll import QueuePoll
 from distribution_manager.event_log import log_event
@@ -64,11 +63,6 @@ pauses until RETURN_SHARE of the recent calls have come. The pause ends RETURN_M
 the time that the last answered call took, if that is less."""
 CROWD_CALLS_MIN = 32
 CROWD_REMEMBERED_MS = 1_000
-ITERATIONS_PER_ROUND = 4
-"""Of the event loop, at least, while the scheduler paces its rounds. A new connection needs several, and should not
-wait for the backlog's calls in each of them."""
-QUIET_ANSWERS_MAX = 4
-"""Behind a backlog, a frame's answers are given out at once if they are so few. Those are mostly quiet calls."""
 
 log = logging.getLogger(__name__)
 
@@ -117,7 +111,6 @@ class ManagerDriver:
                 manager_asks=self._manager_asks,
                 manager_hung_up=self._manager_hung_up,
                 cluster_version=self._cluster_version,
-                pacing=self.core.pacing,
             ),
         )
         self.coordination = coordination
@@ -188,13 +181,15 @@ class ManagerDriver:
             self.core.directory.age_ms = self._etcd_silent_ms()
             self.core.tick()
             self._report_crowd()
-            if self._has_next_round:  # apart from this task: a bug in a front end must not end the manager
-                self._loop.call_soon(self.core.cpu_scheduler.shed, self.now().monotonic_ms)
+            if (
+                self.core.cpu_scheduler.queue.flows
+            ):  # apart from this task: a bug in a front end must not end the manager
+                self._loop.call_soon(self.core.cpu_scheduler.refuse_overdue)
             await asyncio.sleep(HEARTBEAT_INTERVAL_MS / 1000)
 
     def _report_crowd(self) -> None:
         now_ms = self.core.env.now.monotonic_ms
-        if self.core.shedding.waiting_calls.count >= CROWD_CALLS_MIN:
+        if self.core.admission.waiting_calls.count >= CROWD_CALLS_MIN:
             self._crowded_until_ms = now_ms + CROWD_REMEMBERED_MS
         self.on_crowded(now_ms < self._crowded_until_ms)
 
@@ -294,12 +289,8 @@ class ManagerDriver:
         self._pause, self._expected_calls = None, 0
         self._loop.call_soon(self._end_round, self._calls)
 
-    def _hurry_answers(self, first: int) -> None:
-        if 0 < len(self._answers) - first <= QUIET_ANSWERS_MAX:
-            self._give_answers(first)
-
-    def _give_answers(self, first: int = 0) -> None:
-        answers, self._answers, calls = self._answers[first:], self._answers[:first], self._calls
+    def _give_answers(self) -> None:
+        answers, self._answers, calls = self._answers, [], self._calls
         steps = self._after_answers = []
         for later, answer, request in answers:
             calls += 1 + len(request.origin.bundled)
@@ -312,18 +303,16 @@ class ManagerDriver:
             now_ms = self.now().monotonic_ms
             self._expected_until_ms = now_ms + min(RETURN_MS_MAX, (now_ms - answers[-1][2].arrived_ms) // 2)
 
-    def _flush(self, now: Now, *, ends_turn: bool = True) -> None:
+    def _flush(self, now: Now) -> None:
         try:
             self.core.turn(now)
             if self._last_steps:
                 self._run_last_steps()
-            if ends_turn:
-                self._in_turn, self._calls = False, 0
-            if now.monotonic_ms - self._turn_began_ms >= SLOW_TURN_MS:
-                self.core.cpu_scheduler.count_slow_turn(now.monotonic_ms)
-            if not self._has_next_round:
-                self.core.cpu_scheduler.end_turn(now.monotonic_ms)
+            self._in_turn, self._calls = False, 0
             self.core.flush()
+            if not self._has_next_round:
+                self.core.cpu_scheduler.end_turn()
+                self._plan_round()
             if self.core.env.work.has_any():
                 self._carry_out(self.core.take_work())
             self._set_alarm()
@@ -389,49 +378,32 @@ class ManagerDriver:
 
     # --- what comes in ---------------------------------------------------------------------------------------------
 
-    def enqueue(self, ticket: Ticket, flow: FlowId, cost: int, is_new: Callable[[], bool]) -> None:
+    def enqueue(self, on_turn: OnTurn, flow: FlowId, cost: int, size_bytes: int) -> Ticket:
         """Lets a call wait for the event loop: see core/overload/cpu_scheduler.py."""
+        self.enter()
+        ticket = Waiter(on_turn, flow, cost, self.core.env.now.monotonic_ms, size_bytes=size_bytes)
+        self.core.cpu_scheduler.enqueue(ticket)
         if not self._has_next_round:
-            self._has_next_round = True
-            self.enter()
-            self._loop.call_soon(self._next_round, context=Context())
-        calls = self._calls
-        has_overtaken = self.core.cpu_scheduler.enqueue(ticket, flow, cost, self.core.env.now.monotonic_ms, is_new)
-        if has_overtaken and self._calls > calls:  # one that needs a task has not begun yet
-            self.enter()
-            self._flush(self.now(), ends_turn=False)
+            self._plan_round()
+        return ticket
 
-    def count_connections(self, accepted: int) -> None:
-        self.core.cpu_scheduler.count_connections(accepted, self.now().monotonic_ms)
+    def withdraw(self, ticket: Ticket) -> None:
+        self.core.cpu_scheduler.withdraw(ticket)
+
+    def _plan_round(self) -> None:
+        self._has_next_round = self.core.cpu_scheduler.wants_round()
+        if self._has_next_round:
+            self._loop.call_soon(self._next_round, context=Context())
 
     def _next_round(self) -> None:
-        scheduler = self.core.cpu_scheduler
         self.enter()
-        now_ms = due_ms = self.core.env.now.monotonic_ms
-        began_s = self._loop.time()
+        now_ms = self.core.env.now.monotonic_ms
         if now_ms >= self._crowded_until_ms:
             self._report_crowd()
         try:
-            due_ms = scheduler.next_round(now_ms)
+            self.core.cpu_scheduler.next_round(now_ms)
         finally:
-            self._has_next_round = bool(scheduler.queue.flows)
-            if self._has_next_round and due_ms > now_ms:
-                self._after_iterations(ITERATIONS_PER_ROUND, began_s + (due_ms - now_ms) / 1000)
-            elif self._has_next_round:
-                self._loop.call_soon(self._next_round)
-
-    def _after_iterations(self, left: int, due_s: float) -> None:
-        if left > 1:
-            self._loop.call_soon(self._after_iterations, left - 1, due_s)
-        else:
-            self._loop.call_at(due_s, self._paced_round)
-
-    def _paced_round(self) -> None:
-        """Answers take about as long as a round. Sockets are read between the two."""
-        if len(self._answers) > QUIET_ANSWERS_MAX:
-            self._loop.call_soon(self._loop.call_soon, self._next_round)
-        else:
-            self._next_round()
+            self._plan_round()
 
     def submit(self, shard: ShardKey, command: Command | None, key: str = "") -> Later[Answer]:
         """Carries out a client's command. None asks for the counts. ``key``: an access key id."""
@@ -517,10 +489,7 @@ class ManagerDriver:
 
     def _node_messages(self, node: str, messages: list[ToManager]) -> None:
         self.enter()
-        earlier = len(self._answers)
         self.core.node_messages(node, messages)
-        if self.core.cpu_scheduler.hurries:
-            self._hurry_answers(earlier)
         for message in messages:
             if type(message) is Inspected:
                 self.on_inspected(node, message)
@@ -537,10 +506,7 @@ class ManagerDriver:
 
     def _manager_messages(self, manager: str, messages: list[ManagerMessage]) -> None:
         self.enter()
-        earlier = len(self._answers)
         self.core.manager_messages(manager, messages)
-        if self.core.cpu_scheduler.hurries:
-            self._hurry_answers(earlier)
 
     def _manager_asks(self, connection: int, messages: list[ManagerMessage]) -> None:
         self.enter()

@@ -62,11 +62,11 @@ from distribution_manager.frontends.calls.callers import Gate
 from distribution_manager.frontends.grpc.load_reports import LoadMeter
 from distribution_manager.frontends.grpc.server import GrpcServer
 from distribution_manager.frontends.http.application import ConnectionBounds
+from distribution_manager.frontends.http.handshakes import admit_handshake
 from distribution_manager.frontends.http.listener import BACKLOG, Listener
 from distribution_manager.frontends.http.server import HttpServer
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator
 from distribution_manager.frontends.sqs.config import SqsConfig
-from distribution_manager.frontends.sqs.connection_admission import ConnectionAdmission
 from distribution_manager.frontends.sqs.handler import SqsEndpoint
 from distribution_manager.frontends.sqs.web_identity import WebIdentity
 from distribution_manager.frontends.websocket import WebSocketServer
@@ -365,22 +365,16 @@ class Manager:
         tls = None
         if cert is not None and key is not None:
             tls = self.certificates.add("tls-cert", partial(server_tls, str(cert), str(key)), cert, key)
-        scheduler = self.driver.core.cpu_scheduler
         self.clients = HttpServer(
-            endpoint,
-            bounds,
-            behind_tls_proxy=config.behind_tls_proxy,
-            not_ready=self.health.in_doubt,
-            screen=endpoint.refusals.takes,
-            hurries=lambda: scheduler.hurries,
+            endpoint, bounds, behind_tls_proxy=config.behind_tls_proxy, not_ready=self.health.in_doubt
         )
         self.metrics.add_gauge("shadowq_client_connections", "Open connections", self.clients.count_connections)
-        self.driver.core.shedding.waiting_calls.connections_max = bounds.connections_max
+        self.driver.core.admission.waiting_calls.connections_max = bounds.connections_max
         self.metrics.add_gauge("shadowq_client_connections_max", "Connection limit", lambda: bounds.connections_max)
         preallocate_descriptors(bounds.connections_max)
         self._client_listener = Listener(self.clients, tls, bounds.first_head_seconds, self.clients.free_connections)
-        admission = ConnectionAdmission(self.driver, self.clients, endpoint.refusals, needs_signatures=keys is not None)
-        admission.attach(self._client_listener)
+        self._client_listener.on_hello = partial(admit_handshake, self.driver)
+        self.clients.unopened = self._client_listener.unopened
         with _named(config.listen):
             await self._client_listener.bind(config.listen, shared=config.share_port)
             self.clients.set_socket_options(self._client_listener.sockets)

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
 from http import HTTPStatus
 from operator import attrgetter
 from typing import Any, Final
@@ -81,8 +80,8 @@ class RequestLog:
         self.successes: deque[RequestRecord] = deque(maxlen=SUCCESSES_KEPT)
         self.mistakes: deque[RequestRecord] = deque(maxlen=ERRORS_KEPT)
         self.failures: deque[RequestRecord] = deque(maxlen=ERRORS_KEPT)
-        self._overloads: deque[tuple[int, Callable[[], Iterable[RequestRecord]]]] = deque()
-        self._overloads_kept = self._overload_line_s = self._overloads_left_out = 0
+        self.overloads: deque[RequestRecord] = deque(maxlen=ERRORS_KEPT)
+        self._overload_line_s = self._overloads_left_out = 0
         self._writes_successes = written == "all"
         self._writes_errors = written != "none"
 
@@ -100,28 +99,19 @@ class RequestLog:
                 log.info("request", extra=record.fields())
             return
         if record.counted_code == OVERLOADED:
-            self.add_overloads(1, lambda: [record])
+            self._add_overload(record)
             return
         (self.failures if record.our_fault else self.mistakes).append(record)
         if self._writes_errors:
             level = logging.WARNING if record.our_fault else logging.INFO
             log.log(level, "request failed: %s", record.text, extra=record.fields())
 
-    @property
-    def overloads(self) -> Iterator[RequestRecord]:
-        """Those that are kept now."""
-        return (record for _, records in list(self._overloads) for record in records())
-
-    def add_overloads(self, count: int, records: Callable[[], Iterable[RequestRecord]]) -> None:
-        """CPU time is scarce, so records are made when they are read. One line a second, except in an access log."""
-        self._overloads.append((count, records))
-        self._overloads_kept += count
-        while self._overloads_kept > ERRORS_KEPT:
-            self._overloads_kept -= self._overloads.popleft()[0]
-        for record in records() if self._writes_errors else ():
-            if int(record.unix_s) == self._overload_line_s and not self._writes_successes:
-                break
-            left_out = {"left_out": self._overloads_left_out} if self._overloads_left_out else {}
-            log.warning("request refused: %s", record.text, extra=record.fields() | left_out)
-            self._overload_line_s, self._overloads_left_out, count = int(record.unix_s), 0, count - 1
-        self._overloads_left_out += count
+    def _add_overload(self, record: RequestRecord) -> None:
+        """Writes one line a second, except in an access log."""
+        self.overloads.append(record)
+        if not self._writes_errors or (int(record.unix_s) == self._overload_line_s and not self._writes_successes):
+            self._overloads_left_out += 1
+            return
+        left_out = {"left_out": self._overloads_left_out} if self._overloads_left_out else {}
+        log.warning("request refused: %s", record.text, extra=record.fields() | left_out)
+        self._overload_line_s, self._overloads_left_out = int(record.unix_s), 0

@@ -15,5 +15,6 @@ def deprecated_gauges(core: NodeCore) -> dict[str, tuple[str, Callable[[], float
         "cpu": lambda: core.room.load.cpu,
         "memory_bytes": lambda: core.room.load.memory_bytes,
         "disk_free": lambda: core.room.load.disk_free,
+        "write_limit_bytes_per_second": lambda: 0,  # it means that there is no limit
     }
     return {name: (metric_help(f"shadowq_node_{name}"), read) for name, read in readers.items()}

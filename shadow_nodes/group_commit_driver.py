@@ -130,7 +130,6 @@ class NodeDriver:
         self._batch_is_next = False
         self._reclaim_timer: asyncio.TimerHandle | None = None
         self._retry_timer: asyncio.TimerHandle | None = None
-        self._release_timer: asyncio.TimerHandle | None = None
         self.stopped = False
         self._tick_timer = self._loop.call_later(HEARTBEAT_INTERVAL_MS / 1000, self._tick)
 
@@ -150,11 +149,8 @@ class NodeDriver:
     def step(self, link: LinkId, messages: list[ToNode]) -> None:
         """Raises ProtocolError: close the link."""
         self._metrics.frames_in += 1
-        now = self._clock.now()
-        if self._write_in_progress is not None:
-            self.core.shaper.limit.still_writing(1000 * self.writing_seconds, now.monotonic_ms)
         try:
-            self.guard_input(self.core.receive, link, messages, now)
+            self.guard_input(self.core.receive, link, messages, self._clock.now())
         finally:
             self.wake()
 
@@ -221,8 +217,6 @@ class NodeDriver:
 
     def _turn(self) -> None:
         self._turn_scheduled = False
-        if self.core.shaper.held:
-            self.guard(self._release_held)
         if self.stopped:
             return
         sends = self.core.take_sends()
@@ -230,15 +224,6 @@ class NodeDriver:
             self._send(sends)
         if not self.is_writing:
             self.guard(self._begin_batch)
-
-    def _release_held(self) -> None:
-        if self._release_timer is not None:
-            self._release_timer.cancel()
-        wait_ms = self.core.release_held(
-            self.now(), lambda link, why: self._links[link].abort(why), is_writing=self._write_in_progress is not None
-        )
-        if wait_ms is not None:
-            self._release_timer = self._loop.call_later(wait_ms / 1000, self.wake)
 
     def _begin_batch(self) -> None:
         if pulls := self.core.copies.take_pulls():
@@ -361,7 +346,6 @@ class NodeDriver:
         self._idle_from_s = self._loop.time() + IDLE_SECONDS
         self._send(batch.sends)
         self._metrics.written(batch.writes, seconds, inline=inline)
-        self.core.shaper.written(self.core.traffic.writing_bytes, 1000 * seconds, self._clock.now().monotonic_ms)
         former = self.core.written(batch)
         if former is not None:
             _log_set_back(former)

@@ -336,8 +336,6 @@ class NodeServer:
         metrics.add_gauge("shadowq_node_contents_bytes", "Message payloads in memory", lambda: core.room.contents_bytes)
         text = "1: the disk is full, and a write waits for free space"
         metrics.add_gauge("shadowq_node_disk_full", text, lambda: core.out_of_room)
-        text = "The rate to which the node limits its writes, to stay below its disk's quota; 0: no limit"
-        metrics.add_gauge("shadowq_node_write_limit_bytes_per_second", text, core.shaper.limit.bytes_per_s)
         for name, (text, read) in deprecated_gauges(core).items():
             metrics.add_gauge(f"shadowq_node_{name}", text, read)
 

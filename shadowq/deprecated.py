@@ -108,6 +108,7 @@ METRICS: Final = {
     "shadowq_node_cpu": "process_cpu_seconds_total",
     "shadowq_node_memory_bytes": "process_resident_memory_bytes",
     "shadowq_node_disk_free": "shadowq_node_disk_free_ratio",
+    "shadowq_node_write_limit_bytes_per_second": "shadowq_saturation_seconds",
 }
 
 NODE_STATUS_KEYS: Final = {"pid": 0}

@@ -31,8 +31,10 @@ CREATE_RETRY_SECONDS = 0.25
 
 _LENGTH = re.compile(rb"\r\ncontent-length: *(\d+)", re.IGNORECASE)
 _CLOSES = re.compile(rb"\r\nconnection: *close", re.IGNORECASE)
-_REQUEST = b"%b%012x\r\namz-sdk-request: attempt=%d\r\nContent-Length: %d\r\n\r\n%b"
+_REQUEST = b"%b%012x\r\namz-sdk-request: attempt=%d\r\nContent-Length: %d\r\n\r\n"
 """A counter completes the invocation id with which the head ends: that is cheaper than a new UUID."""
+WRITE_BYTES_MAX = 64 * 1024
+"""A larger body is written in pieces, as the server reads. Whole copies would take much CPU time."""
 new_invocation = itertools.count(1).__next__
 AUTHORIZATION = (
     "AWS4-HMAC-SHA256 Credential=benchmark/20260101/us-east-1/sqs/aws4_request,"
@@ -45,21 +47,42 @@ class CallError(Exception):
     """The server answered with an error. ``args`` are the HTTP status and the body."""
 
 
+class HandshakeError(ConnectionResetError):
+    """No request was sent."""
+
+
 class _Connection(asyncio.Protocol):
     def __init__(self) -> None:
         self.open = True
         self._transport: asyncio.Transport | None = None
         self._answer: asyncio.Future[tuple[int, bytes]] | None = None
         self._received = b""
+        self._unsent = memoryview(b"")
+        self._is_paused = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = transport  # type: ignore[assignment]
 
-    def call(self, request: bytes) -> asyncio.Future[tuple[int, bytes]]:
+    def call(self, head: bytes, body: bytes) -> asyncio.Future[tuple[int, bytes]]:
         assert self._transport is not None
         self._answer = asyncio.get_running_loop().create_future()
-        self._transport.write(request)
+        self._transport.write(head + body[:WRITE_BYTES_MAX])
+        if len(body) > WRITE_BYTES_MAX:
+            self._unsent = memoryview(body)[WRITE_BYTES_MAX:]
+            self._write_pieces()
         return self._answer
+
+    def _write_pieces(self) -> None:
+        while self._unsent and self._transport is not None and self.open and not self._is_paused:
+            piece, self._unsent = self._unsent[:WRITE_BYTES_MAX], self._unsent[WRITE_BYTES_MAX:]
+            self._transport.write(piece)
+
+    def pause_writing(self) -> None:
+        self._is_paused = True
+
+    def resume_writing(self) -> None:
+        self._is_paused = False
+        self._write_pieces()
 
     def data_received(self, data: bytes) -> None:
         received = self._received = self._received + data if self._received else data
@@ -71,7 +94,7 @@ class _Connection(asyncio.Protocol):
         needed = int(length[1]) if length else 0
         if len(received) - start < needed:
             return
-        if _CLOSES.search(received, 0, end + 2):
+        if self._unsent or _CLOSES.search(received, 0, end + 2):
             self.close()
         self._received = b""
         if self._answer is not None and not self._answer.done():
@@ -152,8 +175,8 @@ class SqsClient:
         try:
             if connection is None or not connection.open:
                 connection = await self._connect()
-            request = _REQUEST % (head, invocation or new_invocation(), attempt, len(body), body)
-            status, answer = await connection.call(request)
+            head = _REQUEST % (head, invocation or new_invocation(), attempt, len(body))
+            status, answer = await connection.call(head, body)
         except BaseException:
             if connection is not None:
                 connection.close()
@@ -183,7 +206,10 @@ class SqsClient:
     async def _connect(self) -> _Connection:
         loop = asyncio.get_running_loop()
         tls = self._credentials.client_tls if self._credentials else None
-        _, connection = await loop.create_connection(_Connection, self.host, self.port, ssl=tls)
+        try:
+            _, connection = await loop.create_connection(_Connection, self.host, self.port, ssl=tls)
+        except ConnectionResetError as error:
+            raise HandshakeError("the server closed the connection before its handshake") from error
         return connection
 
     # --- operations ------------------------------------------------------------------------------------------------

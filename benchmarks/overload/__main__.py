@@ -29,7 +29,7 @@ from benchmarks.harness.spawning import Absent
 from benchmarks.overload.contract import figures_of, misses
 from benchmarks.overload.mixes import COMPARED, MIXES
 from benchmarks.overload.results import HEADS, Row, remarks
-from benchmarks.overload.testbed import Testbed
+from benchmarks.overload.testbed import CLIENTS, Testbed
 from shadowq.client.admin import ClusterError
 
 RESULTS = Path(__file__).parent.with_name("results")
@@ -46,7 +46,15 @@ def parse() -> argparse.Namespace:
     add("mixes", nargs="*", default=list(MIXES), metavar="CASE", help=f"default: all of {', '.join(MIXES)}")
     add("--systems", nargs="+", choices=SYSTEMS, default=[JUDGED], help=f"for {COMPARED}; only ShadowQ has TLS")
     add("--loads", nargs="+", type=positive, metavar="TIMES", help="multiples of the capacity (default: 2 4)")
-    add("--seconds", type=positive, default=15.0, help="of a flood, except in burst and lag (default: 15)")
+    add("--seconds", type=positive, help="of a flood, except in burst and lag (default: 15; for a manager 45)")
+    add(
+        "--clients",
+        type=int,
+        choices=range(1, 101),
+        default=CLIENTS,
+        metavar="N",
+        help="of a flood, with 50 connections each (default: 20)",
+    )
     add("--keep", type=Path, metavar="DIR", help="keep the logs, the data and every call there")
     add("--smoke", action="store_true", help="succeed even if a rule is missed: only check that the rows run")
     add("--or-skip", action="store_true", help="succeed if this machine cannot run the benchmark, as without root")
@@ -59,7 +67,9 @@ def parse() -> argparse.Namespace:
 def measure(network: Network, name: str, system: str, times: float | None, options: argparse.Namespace) -> Row:
     """Raises Absent, ClusterError, RuntimeError."""
     with processes_for(f"{system}-{name}", network, options.keep) as processes, ExitStack() as limits:
-        bed = Testbed(processes, SYSTEMS[system](processes), options.seconds, limits)
+        bed = Testbed(
+            processes, SYSTEMS[system](processes), options.seconds or MIXES[name].seconds, limits, options.clients
+        )
         measured = MIXES[name].run(bed, times or 1)
         if options.keep:
             (processes.folder / "calls.json").write_bytes(msgspec.json.encode(measured))

@@ -14,7 +14,7 @@ from http import HTTPStatus
 
 import msgspec
 
-from benchmarks.harness.client import CallError, SqsClient
+from benchmarks.harness.client import CallError, HandshakeError, SqsClient
 from benchmarks.harness.network import ADDRESS
 from benchmarks.harness.network_cluster import SQS_PORT
 from benchmarks.harness.network_peers import NATS_PORT, amqp_url
@@ -59,6 +59,8 @@ async def _sqs(load: Load) -> MakeAttempt:
     async def attempt(invocation: int, number: int) -> None:
         try:
             await client.call_encoded("SendMessage", request, invocation, number)
+        except HandshakeError as error:
+            raise Refused("a TLS handshake") from error
         except CallError as error:
             status, text = error.args
             if "RequestThrottled" in text or "Overloaded" in text:

@@ -20,7 +20,7 @@ from benchmarks.overload.generator import Meanwhile, offer
 HOME = "b"
 """This region leads both queues. It is 40 ms from the two others."""
 LOUD_QUEUE, QUIET_QUEUE = "loud", "quiet"
-LOUD_POOL = Pool(clients=20, slots=50, attempts_max=3)
+CLIENTS, CLIENT_CONNECTIONS, ATTEMPTS_MAX = 20, 50, 3
 QUIET_POOL = Pool(clients=1, slots=10, standing=True)
 QUIET_PER_S = 20
 QUIET_LEAD_S = 1.0
@@ -55,12 +55,13 @@ class Measurement:
 class Testbed:
     """``limits`` ends before the processes do. A steady load lasts ``seconds``. Methods raise RuntimeError."""
 
-    def __init__(self, processes: Processes, cluster: Cluster, seconds: float, limits: ExitStack) -> None:
+    def __init__(self, processes: Processes, cluster: Cluster, seconds: float, limits: ExitStack, clients: int) -> None:
         self.processes = processes
         self.network = processes.network
         self.cluster = cluster
         self.limits = limits
         self._seconds = seconds
+        self._pool = Pool(clients, CLIENT_CONNECTIONS, attempts_max=ATTEMPTS_MAX)
         self._credentials: Credentials | None = None
         self._stored_by_probes = 0
 
@@ -73,7 +74,7 @@ class Testbed:
         if isinstance(self.cluster, ShadowQ):
             wait_until(self.processes, self._forbid_promotions)
         wait_until(self.processes, self.cluster.require_leaders)
-        load = Load(self.cluster.client, site, LOUD_QUEUE, LOUD_POOL, self._seconds)
+        load = Load(self.cluster.client, site, LOUD_QUEUE, self._pool, self._seconds)
         return replace(load, body_bytes=body_bytes, credentials=self._credentials)
 
     def peak_per_s(self, load: Load, callers: tuple[int, ...]) -> float:

@@ -83,7 +83,7 @@ class Environment:
     __slots__ = (  # without them, CPython is slow to read more than 30 attributes
         "__dict__", "__weakref__", "_node_clocks", "_nodes_offset_ms", "_unix_known_until_ms", "_unix_offset_ms",
         "backoff", "commit_notices", "cpu", "cpu_running", "default_shard_bytes_max", "directory", "etcd_report",
-        "idleness", "kept_windows_bytes", "lacks_bandwidth", "leaving_until_ms", "link_events", "links", "me", "now",
+        "idleness", "kept_windows_bytes", "leaving_until_ms", "link_events", "links", "me", "now",
         "on_commit", "on_traced", "random_bits", "refusals", "region", "reported", "saturations", "sealed",
         "sequenced_calls", "timers", "transactions_under_way", "version", "work",
     )  # fmt: skip
@@ -113,8 +113,6 @@ class Environment:
         """The share of about the last second in which the event loop has run, or has waited for a processor."""
         self.cpu_running = 1.0
         """The same without the waiting; 1 if that is not measured."""
-        self.lacks_bandwidth = False
-        """Whether calls have lately waited for a link, here or at another manager."""
         self.saturations: tuple[Saturation, ...] = ()
         """What this manager's clients have been waiting for since at least a second, the longest wait first."""
         self.refusals = Counter[str]()
@@ -172,25 +170,20 @@ class Environment:
         if node in self.links.nodes:
             self.work.to_nodes[node].append(message)
 
-    def ping(self, node: str, *, is_heartbeat: bool = False, congested: bool = False) -> None:
+    def ping(self, node: str, *, is_heartbeat: bool = False) -> None:
         self.links.credits[node].pinged(self.now.monotonic_ms, is_heartbeat=is_heartbeat)
-        self.send(node, Ping(self.now.monotonic_ms, self.etcd_report, congested))
+        self.send(node, Ping(self.now.monotonic_ms, self.etcd_report))
 
     @property
     def uses_links(self) -> bool:
         """Whether live traffic would notice a bulk transfer on this manager's links."""
         own = self.links.reports.get(self.me.manager)
-        return self.lacks_bandwidth or (own is not None and own[1].loaded)
+        return own is not None and own[1].loaded
 
     def lags(self, node: str) -> bool:
-        """Whether it has been behind our shards for some seconds, at any speed."""
-        credit = self.links.credits.get(node)
-        return credit is not None and self.now.monotonic_ms < credit.lag.lasts_until_ms
-
-    def trails(self, node: str) -> bool:
         """Whether it needs room to catch up with our shards."""
         credit = self.links.credits.get(node)
-        return credit is not None and self.now.monotonic_ms < credit.lag.trails_until_ms
+        return credit is not None and self.now.monotonic_ms < credit.lags_until_ms
 
     def linked(self, node: str) -> bool:
         return node in self.links.nodes

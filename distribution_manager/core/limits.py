@@ -44,9 +44,9 @@ WINDOW_BYTES_MAX = 32 * MIB
 # --- overload: docs/design/overload.md -----------------------------------------------------------------------------
 
 ADMISSION_WAIT_MS = 4_000
-"""A call that would wait longer for a scarce resource is refused at once."""
+"""A call that has waited this long for a scarce resource is refused."""
 ADMISSION_WAIT_MS_MAX = 8_000
-"""One that has waited so long all the same is refused then."""
+"""The same, including the time in which its path stood still."""
 METERED_BACKLOG_BYTES = 1 * MIB
 """With so much ready in a shard, its receives count against their paths' windows."""
 

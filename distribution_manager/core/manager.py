@@ -14,7 +14,7 @@ from typing import get_args
 import msgspec
 
 from distribution_manager.core.cluster.failure_detector import NodeLink
-from distribution_manager.core.cluster.link_credit import DISK_POLL_MS, LinkEstimate
+from distribution_manager.core.cluster.link_credit import DISK_POLL_MS
 from distribution_manager.core.cluster.manager_messages import (
     NO_ORIGIN,
     Forward,
@@ -58,9 +58,8 @@ from distribution_manager.core.health.queue_availability import Judge
 from distribution_manager.core.limits import BALANCE_AFTER_MS_DEFAULT, HEAL_AFTER_MS_DEFAULT, SWEEP_INTERVAL_MS
 from distribution_manager.core.metadata.etcd_cache import Directory
 from distribution_manager.core.outbox_delivery import deliver
+from distribution_manager.core.overload.admission import Admission
 from distribution_manager.core.overload.cpu_scheduler import CpuScheduler
-from distribution_manager.core.overload.link_pacing import pacing_of
-from distribution_manager.core.overload.load_shedding import LoadShedding
 from distribution_manager.core.ownership import Ownership
 from distribution_manager.core.placement.automatic_promotion import Promoter, PromotionConfig
 from distribution_manager.core.placement.default_shadow_factor import Growth
@@ -134,12 +133,50 @@ class CoreConfig(msgspec.Struct, frozen=True):
 
 class ManagerCore:
     __slots__ = (  # without them, CPython is slow to read more than 30 attributes
-        "__dict__", "__weakref__", "_autoscaler", "_changes", "_deleted_queues", "_dispatchers", "_heartbeats",
-        "_in_question", "_inventory", "_latency_report", "_managers_in_question", "_near_shards", "_orphans",
-        "_owner_balancer", "_owner_search", "_queue_records", "_read_index", "_source_cleanup", "_swept_ms",
-        "_ticked_ms", "_trials", "config", "cpu_scheduler", "directory", "env", "etcd_loss", "etcd_split", "growth",
-        "handoffs", "node_balance", "ownership", "planner", "promoter", "reach", "records_restored", "recoveries",
-        "repair", "rollback_detector", "router", "shedding", "topology", "unlisted", "upgrade", "views",
+        "__dict__",
+        "__weakref__",
+        "_autoscaler",
+        "_changes",
+        "_deleted_queues",
+        "_dispatchers",
+        "_heartbeats",
+        "_in_question",
+        "_inventory",
+        "_latency_report",
+        "_managers_in_question",
+        "_near_shards",
+        "_orphans",
+        "_owner_balancer",
+        "_owner_search",
+        "_queue_records",
+        "_read_index",
+        "_source_cleanup",
+        "_swept_ms",
+        "_ticked_ms",
+        "_trials",
+        "admission",
+        "config",
+        "cpu_scheduler",
+        "directory",
+        "env",
+        "etcd_loss",
+        "etcd_split",
+        "growth",
+        "handoffs",
+        "node_balance",
+        "ownership",
+        "planner",
+        "promoter",
+        "reach",
+        "records_restored",
+        "recoveries",
+        "repair",
+        "rollback_detector",
+        "router",
+        "topology",
+        "unlisted",
+        "upgrade",
+        "views",
     )  # fmt: skip
 
     def __init__(self, config: CoreConfig, random_bits: Callable[[], int]) -> None:
@@ -151,11 +188,11 @@ class ManagerCore:
         self.ownership = Ownership(env, self._retry)
         env.commit_notices.send = self._send_commit_notice
         self.reach = PartitionDetector(env)
-        self.shedding = LoadShedding(env)
-        self.cpu_scheduler = CpuScheduler(self.shedding)
+        self.admission = Admission(env)
+        self.cpu_scheduler = CpuScheduler(self.admission)
         ownership = self.ownership
         self.router = Router(
-            env, ownership.own, ownership.disowned, ownership.unreached, ownership.next_owner, shedding=self.shedding
+            env, ownership.own, ownership.disowned, ownership.unreached, ownership.next_owner, admission=self.admission
         )
         self.router.refuses = self.reach.refuses
         self._heartbeats = Heartbeats(env, self.router.review_ways)
@@ -256,9 +293,6 @@ class ManagerCore:
         work, self.env.work = self.env.work, Work()
         return work
 
-    def pacing(self, peer: str, frame_bytes: float) -> LinkEstimate | None:
-        return pacing_of(self.env, self.shedding.quiet_clients, peer, frame_bytes)
-
     def next_alarm_ms(self) -> int | None:
         """When ``alarm`` wants to be called, on the monotonic clock."""
         return self.env.timers.next_ms()
@@ -282,7 +316,7 @@ class ManagerCore:
         self._ticked_ms = now_ms
         self.etcd_split.tick()
         self._follow_recovery()
-        self.env.etcd_report, congested = self.etcd_split.report, links.congested_regions(self.env.region, now_ms)
+        self.env.etcd_report = self.etcd_split.report
         for node, link in list(links.nodes.items()):
             if late:
                 link.heard_ms = max(link.heard_ms, now_ms - SILENCE_BOUND_MS // 2)
@@ -290,7 +324,7 @@ class ManagerCore:
                 self._drop_link(node)
                 continue
             link.round_trip.under_way += 1
-            self.env.ping(node, is_heartbeat=True, congested=link.region in congested)
+            self.env.ping(node, is_heartbeat=True)
         for node in self._trials.failed():
             self._drop_link(node)
         for manager, other in links.managers.items():
@@ -326,7 +360,7 @@ class ManagerCore:
         if now_ms - self._swept_ms >= SWEEP_INTERVAL_MS:
             self._swept_ms = now_ms
             self.router.sweep()
-            self.shedding.report([(self.shedding.cpu, self.cpu_scheduler.queue), *self.router.flow.queues()])
+            self.admission.saturations.report([*self.cpu_scheduler.waits(), *self.router.flow.waits()])
 
     def _needs_owner(self, shard: ShardKey, record: ShardRecord) -> bool:
         drained = self.directory.region_draining(self.env.region)  # only an owner that serves can hand a shard over

@@ -14,15 +14,12 @@ import logging
 from collections import deque
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass, field
-from functools import partial
 from http import HTTPStatus
 from itertools import chain, islice
 from typing import Generic, TypeVar
 
 import aiohttp
 
-from distribution_manager.core.cluster.link_credit import LinkEstimate
-from distribution_manager.links.interleaving_writer import InterleavingWriter
 from distribution_manager.links.packet_size import packet_limit
 from distribution_manager.links.settings import (
     BACKOFF,
@@ -115,7 +112,6 @@ class Dialler(Generic[Out, In, Own, Welcome]):
     on_messages: Callable[[str, list[In]], None]
     on_down: Callable[[str], None]
     cluster_version: Callable[[], int] = lambda: OLDEST
-    pacing: Callable[[str, float], LinkEstimate | None] = lambda *_: None
     on_packet_limit: Callable[[str, int], None] | None = None
     """A peer's TLS handshake fails because packets over so many bytes are lost."""
 
@@ -227,7 +223,7 @@ class Dialler(Generic[Out, In, Own, Welcome]):
         loop = asyncio.get_running_loop()
         start_s = loop.time()
         socket = dialled.socket
-        link = InterleavingWriter(socket, self._encode, self.settings.waiting_bytes_max, partial(self.pacing, peer))
+        link = FrameWriter(socket, self._encode, self.settings.waiting_bytes_max)
         self._links[peer] = link
         self._last_warnings.pop(peer, None)
         self.wrong_releases.pop(peer, None)

@@ -9,7 +9,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
-from distribution_manager.core.cluster.link_credit import LinkEstimate
 from distribution_manager.core.cluster.manager_messages import Greeting, ManagerMessage
 from distribution_manager.core.environment import ConnectionId
 from shadowq.protocol.node_messages import Hello, ToManager, ToNode, Welcome
@@ -32,8 +31,6 @@ class LinkEvents:
     manager_asks: Callable[[ConnectionId, list[ManagerMessage]], None]
     manager_hung_up: Callable[[ConnectionId], None]
     cluster_version: Callable[[], int]
-    pacing: Callable[[str, float], LinkEstimate | None]
-    """None unless a frame of this size for this peer should leave in fragments: see interleaving.py."""
 
 
 class PeerLinks(Protocol[Out]):

@@ -31,7 +31,6 @@ class WebSocketLinks:
             on_up=events.node_up,
             on_messages=events.node_messages,
             on_down=events.node_down,
-            pacing=events.pacing,
             on_packet_limit=events.node_packet_limit,
             cluster_version=events.cluster_version,
         )
@@ -42,7 +41,6 @@ class WebSocketLinks:
             on_up=events.manager_up,
             on_messages=events.manager_messages,
             on_down=events.manager_down,
-            pacing=events.pacing,
             cluster_version=events.cluster_version,
         )
         self.listener = ManagerListener(

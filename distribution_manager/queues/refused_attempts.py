@@ -7,7 +7,7 @@ A lookup in the log proves less: a retry that is still on its way could be store
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 
 from distribution_manager.queues.errors import OverloadedError
 from distribution_manager.queues.retry_headers import ID_HEADERS, invocation_of, next_attempts
@@ -17,7 +17,6 @@ CALLS_MAX = 80_000
 _Attempts = tuple[int | None, int]
 """The last one that was refused, and how many retries may have been executed."""
 _UNKNOWN: _Attempts = None, 0
-_FIRST_REFUSED: _Attempts = FIRST_ATTEMPT, 0
 
 
 class RefusedAttempts:
@@ -41,20 +40,14 @@ class RefusedAttempts:
     def refuse(self, error: OverloadedError, headers: Mapping[str, str], access_key_id: str) -> OverloadedError:
         """Returns the error for this call. The calls of a bundle share the given one."""
         _, attempt = invocation_of(headers, access_key_id, "")
-        (is_certain,) = self.refuse_all([(access_key_id, _id_of(headers), attempt)])
+        invocation_id = _id_of(headers)
+        call = hash((access_key_id, invocation_id))
+        known = self._get(call)
+        is_certain = attempt == FIRST_ATTEMPT or _follows_refusal(known, attempt)
+        if invocation_id and is_certain and attempt >= FIRST_ATTEMPT:
+            self._newer[call] = attempt, known[1]
+            self._forget()
         return OverloadedError(error.bottleneck, is_certain)
-
-    def refuse_all(self, attempts: Iterable[tuple[str, bytes, int]]) -> list[bool]:
-        """For each (access key id, invocation id, attempt): whether no earlier attempt can have been executed."""
-        certain, newer, older = [], self._newer, self._older
-        for access_key_id, invocation_id, attempt in attempts:
-            call = hash((access_key_id, invocation_id))
-            known = newer.get(call) or older.get(call, _UNKNOWN)
-            certain.append(is_new := attempt == FIRST_ATTEMPT or _follows_refusal(known, attempt))
-            if invocation_id and is_new and attempt >= FIRST_ATTEMPT:
-                newer[call] = _FIRST_REFUSED if known is _UNKNOWN and attempt == FIRST_ATTEMPT else (attempt, known[1])
-        self._forget()
-        return certain
 
     def _get(self, call: int) -> _Attempts:
         return self._newer.get(call) or self._older.get(call, _UNKNOWN)

@@ -30,10 +30,10 @@ class Meter:
         if self.watcher is not None:
             self.watcher(queue, used, seconds)
 
-    def count_refused(self, queue: str, calls: int) -> None:
+    def count_refused(self, queue: str) -> None:
         """Refusals for overload are not billed: only the watcher gets them."""
         if self.watcher is not None:
-            self.watcher(queue, Counts(calls, failed=calls), 0.0)
+            self.watcher(queue, Counts(1, failed=1), 0.0)
 
     def _new_row(self, names: Names) -> Counts:
         if len(self.table) >= ROWS_MAX:

@@ -85,15 +85,9 @@ class ManagerLinks:
             self._report(replace(sighting, state=LinkState.UP))
         return True
 
-    def is_superseded(self, link: LinkId) -> bool:
-        return self._links[link].superseded
-
     def process(self, link: LinkId) -> tuple[str, int]:
         known = self._links[link]
         return known.manager, known.process_id
-
-    def region(self, link: LinkId) -> str:
-        return self._links[link].region
 
     def link_to(self, process_id: int) -> LinkId | None:
         found = (link for link, known in self._links.items() if known.process_id == process_id and not known.superseded)

@@ -9,9 +9,7 @@ Invariant: no promise and no Appended is sent before the write that it reports h
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from itertools import islice
-from math import ceil
 
 import msgspec
 from msgspec.structs import replace
@@ -21,7 +19,7 @@ from shadow_nodes.core.checkpoint_scheduler import SpaceReclaimer
 from shadow_nodes.core.delegated_commits import DelegatedCommits
 from shadow_nodes.core.integrity.checked_store import CheckedStore
 from shadow_nodes.core.integrity.repairs import Repairs
-from shadow_nodes.core.live_traffic import LiveTraffic, has_spare_cpu
+from shadow_nodes.core.live_traffic import LiveTraffic
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.manager_links import ManagerLinks
 from shadow_nodes.core.memory_budget import PLENTY, MemoryBudget
@@ -39,7 +37,6 @@ from shadow_nodes.core.replica_stats import ReplicaStats
 from shadow_nodes.core.response_size import result_bytes
 from shadow_nodes.core.store_generation import StoreGeneration
 from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, ShardWrite, Store, StoreIdentity
-from shadow_nodes.core.write_shaper import WriteShaper
 from shadow_nodes.core.write_times import WriteTimes
 from shadowq.now import Now
 from shadowq.protocol import versions
@@ -140,7 +137,6 @@ class NodeCore:
         self.traffic = LiveTraffic()
         self.losses = Losses(config.node)
         self.room = SpaceReclaimer(self.replicas, self._pending, self.census)
-        self.shaper = WriteShaper(lambda: has_spare_cpu(self.room.load) and not self.room.memory.scarce)
         self.repairs = Repairs(
             config.node, self.checked, self.replicas, self._pending, copies=self.copies, room=self.room
         )
@@ -192,9 +188,6 @@ class NodeCore:
         )
 
     def disconnected(self, link: LinkId) -> None:
-        if held := self.shaper.flush(link, self._now.monotonic_ms):
-            with suppress(ProtocolError):  # the link is closed already
-                self._receive_held(link, held, self._now)
         self._links.disconnected(link)
         self._to_list.pop(link, None)
         self._outbox_reads = {key: ask for key, ask in self._outbox_reads.items() if key[0] != link}
@@ -207,8 +200,6 @@ class NodeCore:
         if self._writing_ms is not None:
             self._writing_ms += HEARTBEAT_INTERVAL_MS
         self._links.tick(now)
-        self.traffic.tick()
-        self.shaper.tick(now.monotonic_ms)
         self.repairs.tick(now)
         self.copies.tick(now.monotonic_ms)
         for link in list(self._to_list):
@@ -221,28 +212,12 @@ class NodeCore:
         """Handles the messages of a frame. Raises ProtocolError: close the link.
 
         A process's messages are handled in the order in which it sent them, also over several links: see
-        ``superseded``. Only the shaper lets some overtake. No messages: a part of a large frame has come.
+        ``superseded``. No messages: a part of a large frame has come.
         """
         if not self._links.heard(link, now):
             return
         if not messages:
             self._links.echo(link)
-        self._handle(link, self.shaper.admit(link, messages, now.monotonic_ms), now)
-
-    def release_held(self, now: Now, close: Callable[[LinkId, str], None], *, is_writing: bool) -> int | None:
-        """Handles the shaper's due messages. Returns the milliseconds until the next, if it holds any."""
-        for link, messages in self.shaper.release(now.monotonic_ms, is_writing=is_writing).items():
-            try:
-                self._receive_held(link, messages, now)
-            except ProtocolError as error:
-                close(link, str(error))
-        return ceil(self.shaper.wait_ms(now.monotonic_ms, is_writing=is_writing)) if self.shaper.held else None
-
-    def _receive_held(self, link: LinkId, messages: list[ToNode], now: Now) -> None:
-        if not self._links.is_superseded(link):
-            self._handle(link, messages, now)
-
-    def _handle(self, link: LinkId, messages: list[ToNode], now: Now) -> None:
         self._now = now
         if self._aging.given_up:
             messages = [message for message in messages if isinstance(message, Recovered | Ping)]
@@ -287,7 +262,6 @@ class NodeCore:
         if message.entries:
             pending.appended[link, shard] = Appended(shard, message.token, answer)
             self.traffic.gathered[link] += size_bytes
-            self.shaper.appended_bytes[shard] += size_bytes
             if self.copies.requests:  # the owner streams again: a copy would bring each entry a second time
                 self.copies.forget(shard)
         return True
@@ -332,9 +306,7 @@ class NodeCore:
         write_stalled = self.out_of_room or (self._writing_ms or 0) >= NO_PROGRESS_MS
         faults = Faults(write_stalled, tuple(self.census.quarantined[:TROUBLED_SHARDS_MAX]))
         reports = self._links.exchange_reports(link, message.etcd_report)
-        if message.congested:
-            self.traffic.hear_of_congestion(self._links.region(link))
-        load, unwritten = self.room.load, self.traffic.unwritten_bytes(link) + self.shaper.held_bytes[link]
+        load, unwritten = self.room.load, self.traffic.unwritten_bytes(link)
         pong = Pong(message.sent_at, now.clock_ms, load, identity.age, identity.written_ms, faults, reports, unwritten)
         if self.checked.damage:
             pong = replace(pong, damaged=self.repairs.lacking_peers(now))
@@ -572,7 +544,7 @@ class NodeCore:
 
     def measured(self, load: Load, memory: MemoryBudget = PLENTY) -> None:
         """Takes over the node's latest load. Call it about once a second."""
-        self.room.measured(replace(load, disk_busy=max(load.disk_busy, self.shaper.busy)), memory)
+        self.room.measured(load, memory)
 
     # --- restores from a backup ------------------------------------------------------------------------------------
 

@@ -155,9 +155,8 @@ class CatchUp:
         security: dict[str, Any] = {"headers": self._secret.headers}
         if self._tls is not None:
             security |= {"ssl": self._tls, "server_hostname": endpoint.name}
-        asker = {"region": self._driver.core.config.region}
         if not pull.only_snapshot:
-            query = asker | {"after": pull.after_seq, "bytes": LOG_REQUEST_BYTES}
+            query = {"after": pull.after_seq, "bytes": LOG_REQUEST_BYTES}
             async with self._session.get(f"{url}/log", params=query, **security) as response:
                 if response.status == 204:
                     self._driver.guard_input(self._driver.core.copies.pulled, pull, [])
@@ -170,7 +169,7 @@ class CatchUp:
         began_s = time.monotonic()
         if self._rests.is_resting(pull.shard, began_s):
             return "no_room"
-        async with self._session.get(f"{url}/snapshot", params=asker, **security) as response:
+        async with self._session.get(f"{url}/snapshot", **security) as response:
             if response.status != 200:
                 raise BrokenStreamError(f"{response.status}: {(await response.text()).strip()}")
             try:

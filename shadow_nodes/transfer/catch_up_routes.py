@@ -12,12 +12,10 @@ import itertools
 from collections.abc import Generator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from functools import partial
 
 import msgspec
 from aiohttp import web
 
-from shadow_nodes.capacity.copy_priority import CopyPriority, LogAllowance
 from shadow_nodes.core.machine.checkpoints.rows import rows_version
 from shadow_nodes.core.store_interface import LogEntry, Store
 from shadow_nodes.group_commit_driver import NodeDriver
@@ -36,8 +34,6 @@ REST_PER_READ = 1.0
 Python's interpreter lock from the event loop."""
 CHUNK_TAKEN_SECONDS_MAX = 30.0
 """A copy ends if the peer takes no chunk for this long, since an open snapshot keeps SQLite's log growing."""
-SNAPSHOT_YIELDS_MS = 60_000
-"""No log is trimmed while a snapshot is read, so a slow one could fill the disk."""
 DIGITS_MAX = 18
 """Digits of a number in a request. Stored numbers have 63 bits."""
 
@@ -45,7 +41,6 @@ DIGITS_MAX = 18
 class ReplicaRoutes:
     def __init__(self, driver: NodeDriver) -> None:
         self._driver = driver
-        self._priority = CopyPriority(driver.core)
         self.snapshots = 0
 
     def add_to(self, app: web.Application) -> None:
@@ -75,28 +70,15 @@ class ReplicaRoutes:
         response.content_type = "application/octet-stream"
         await response.prepare(request)
         with _until_peer_leaves(request):
-            await self._stream_log(response, shard, entries, bytes_max, request.query.get("region"))
+            await self._stream_log(response, shard, entries, bytes_max)
         return response
 
     async def _stream_log(
-        self,
-        response: web.StreamResponse,
-        shard: ShardKey,
-        entries: list[LogEntry] | None,
-        left_bytes: int,
-        to_region: str | None,
+        self, response: web.StreamResponse, shard: ShardKey, entries: list[LogEntry] | None, left_bytes: int
     ) -> None:
-        def committed_seq() -> int:
-            replica = self._driver.core.replicas.get(shard)
-            return 0 if replica is None else replica.committed.seq
-
-        allowance = LogAllowance(committed_seq)
         while entries:
             part = pack_log(entries)
             await _write(response, part)
-            allowance.use(len(entries), len(part))
-            if entries[-1].seq < committed_seq():
-                await self._priority.give_way(allowance.owed_bytes, to_region)
             await asyncio.sleep(0)  # a write to a fast peer never waits
             left_bytes -= len(part)
             entries = self._read(shard, entries[-1].seq) if left_bytes > 0 else None
@@ -159,12 +141,9 @@ class ReplicaRoutes:
         finally:
             self._driver.snapshots_copying -= 1
         await response.prepare(request)
-        yields_until_ms = self._driver.now().monotonic_ms + SNAPSHOT_YIELDS_MS
         with _until_peer_leaves(request):
             while part is not None:
                 await _write(response, part)
-                if self._driver.now().monotonic_ms < yields_until_ms:
-                    await self._priority.give_way(partial(len, part), request.query.get("region"))
                 part = await self._next_part(thread, reader)
             await response.write_eof()
         return response

@@ -55,16 +55,13 @@ class FrameWriter(Generic[M]):
             self.abort(f"messages cannot be encoded: {error!r}")
             return
         if len(frame) <= FRAME_BYTES_MAX:
-            self._send_frame(messages, frame)
+            self._write(frame)
         elif len(messages) == 1:
             self.abort(f"a message of {len(frame)} bytes does not fit a frame")
         else:
             middle = len(messages) // 2
             self.send(messages[:middle])
             self.send(messages[middle:])
-
-    def _send_frame(self, messages: list[M], frame: bytes) -> None:
-        self._write(frame)
 
     def _write(self, frame: bytes) -> None:
         if self._transport.is_closing():

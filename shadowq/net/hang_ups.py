@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import select
-from collections.abc import Iterable
 
 _HANG_UP = getattr(select, "POLLRDHUP", select.POLLHUP)
 
@@ -18,11 +17,6 @@ def has_hung_up(transport: asyncio.Transport | None) -> bool:
 
 
 def peer_has_closed(descriptor: int) -> bool:
-    return bool(closed_by_peers([descriptor]))
-
-
-def closed_by_peers(descriptors: Iterable[int]) -> list[int]:
     poll = select.poll()
-    for descriptor in descriptors:
-        poll.register(descriptor, _HANG_UP)
-    return [descriptor for descriptor, _ in poll.poll(0)]
+    poll.register(descriptor, _HANG_UP)
+    return bool(poll.poll(0))

@@ -21,7 +21,7 @@ from struct import Struct
 from aiohttp import WSCloseCode, web
 
 from shadowq.protocol.errors import ProtocolError
-from shadowq.protocol.fragments import ACK, MARK, Reassembly, acknowledgement, arrival_s
+from shadowq.protocol.fragments import MARK, Reassembly, acknowledgement
 from shadowq.protocol.limits import FRAME_BYTES_MAX, PULSE_INTERVAL_MS
 
 GREETING_TIMEOUT_S = 5.0
@@ -54,7 +54,6 @@ class LinkSocket(asyncio.Protocol):
         """Why no frame comes any more."""
         self.on_progress: Callable[[], object] = lambda: None
         """Called every PULSE_INTERVAL_MS while parts of a frame come. On a slow link that is no silence."""
-        self.on_fragment_ack: Callable[[float], object] = lambda arrived_s: None
         self._progress_s = self._fragments_reported_s = 0.0
         self._reassembly = Reassembly()
         self._loop = asyncio.get_running_loop()
@@ -157,8 +156,6 @@ class LinkSocket(asyncio.Protocol):
     def _deliver(self, frame: bytes) -> None:
         if frame[:1] != MARK:
             self._on_frame(frame)
-        elif frame.startswith(ACK):
-            self.on_fragment_ack(arrival_s(frame))
         else:
             whole = self._reassembly.add(frame)
             self.send(acknowledgement(self._loop.time()))

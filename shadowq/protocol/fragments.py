@@ -1,4 +1,4 @@
-"""Parts of a link's frames, between which other frames may pass: see docs/design/link-interleaving.md.
+"""Reads the frames that managers of release 0.4 send in fragments, between which whole frames may pass.
 
 Format: a frame that begins with MARK, which MessagePack never uses. A second byte says what it is. A fragment's bytes
 follow. The receiver answers each fragment with ACK and its monotonic time: microseconds, in 8 bytes, little-endian.
@@ -17,10 +17,6 @@ _TIME_BYTES = 8
 
 def acknowledgement(now_s: float) -> bytes:
     return ACK + round(now_s * 1e6).to_bytes(_TIME_BYTES, "little", signed=True)
-
-
-def arrival_s(ack: bytes) -> float:
-    return int.from_bytes(ack[len(ACK) :][:_TIME_BYTES], "little", signed=True) / 1e6
 
 
 class Reassembly:

@@ -81,7 +81,7 @@ class Ping(Value, frozen=True, tag=2):
     etcd_report: EtcdReport | None = None
     """Until my next Ping, put this into your Pongs to other managers."""
     congested: bool = False
-    """Entries queue in a link to or from your region: the copies that you serve should yield."""
+    """Only release 0.4 sets or reads it."""
 
 
 class Fence(Value, frozen=True, tag=3):
@@ -341,8 +341,6 @@ ToNode = (
     | Peers
     | Relay
 )
-ShardTraffic = Append | Delegate | Ask | Fetch | Learn | ListSources | Peers
-"""These change no promise, and need to keep their order only within their shard."""
 
 # --- node to manager -----------------------------------------------------------------------------------------------
 

@@ -35,10 +35,7 @@ class Bottleneck(Value, frozen=True):
 
 
 class TopUser(Value, frozen=True):
-    """``key``: an access key id, or ""; with a remark in parentheses for connections that are not open yet.
-
-    ``queue``: a name, or "". ``share``: of the waiting work, from 0 to 1.
-    """
+    """``key``: an access key id, or "". ``queue``: a name, or "". ``share``: of the waiting work, from 0 to 1."""
 
     key: str
     queue: str

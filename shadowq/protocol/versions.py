@@ -116,8 +116,6 @@ PROBES = 4
 """Pulses measure their links, and carry a LinkReport. Nodes pass messages between managers (Relay)."""
 DELEGATED_COMMITS = 4
 """The replica beside a client's manager completes a commit, and answers (Delegate, Completed)."""
-FRAGMENTS = 4
-"""Links carry large frames in fragments (fragments.py)."""
 LOANS = 4
 """A bridge's receive is no attempt, its delete is a move, and its send evicts nothing."""
 ENCRYPTION = 4

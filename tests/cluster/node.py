@@ -7,7 +7,6 @@ nodes as ``shadow_nodes/transfer/catch_up_download.py`` does.
 from __future__ import annotations
 
 from contextlib import suppress
-from math import ceil
 from typing import Any
 
 from shadow_nodes.capacity.disk_and_cpu_meter import short_of_memory
@@ -48,7 +47,6 @@ class Node(Process):
         self.core: NodeCore
         """While the process is down: the core of its last life."""
         self.cpu, self.disk_free, self.disk_busy = 0.1, 1.0, 0.0
-        self._write_began_us = self._release_ms = 0
         self.disk = "ok"
         self.memory = PLENTY
 
@@ -116,8 +114,6 @@ class Node(Process):
             self.wake()
 
     def received(self, link: Any, messages: list[Any]) -> None:
-        if self._writing and not self.core.out_of_room:
-            self.core.shaper.limit.still_writing(self._writing_ms, self.now().monotonic_ms)
         self.core.receive(link.number, messages, self.now())
         self.wake()
 
@@ -137,8 +133,6 @@ class Node(Process):
 
     def _turn(self) -> None:
         self._woken = False
-        if self.core.shaper.held:
-            self._release_held()
         sends = self.core.take_sends()
         if sends:
             self.send(sends)
@@ -149,26 +143,12 @@ class Node(Process):
                 self._start_pull(pull)
             self._write(self.core.take_batch())
 
-    def _release_held(self) -> None:
-        def close(link: int, reason: str) -> None:
-            raise AssertionError(f"link {link}: {reason}")
-
-        now = self.now()
-        wait_ms = self.core.release_held(now, close, is_writing=self._writing and not self.core.out_of_room)
-        if wait_ms is not None and not 0 < self._release_ms - now.monotonic_ms <= wait_ms:
-            self._release_ms = now.monotonic_ms + wait_ms
-            self.timer(ceil(wait_ms * MS / self.clock.rate), self.wake)
-
-    @property
-    def _writing_ms(self) -> float:
-        return (self.env.loop.now_us - self._write_began_us) / MS
-
     def _write(self, batch: NodeBatch) -> None:
         if not batch.must_be_written:
             if batch.sends:
                 self.send(batch.sends)
             return
-        self._writing, self._write_began_us = True, self.env.loop.now_us
+        self._writing = True
         self.writing_bytes = sum(len(entry.data) for write in batch.writes for entry in write.entries)
         ticket = self.store.begin(batch.writes, batch.identity)
         self.env.write(self, lambda: self._written(ticket, batch))
@@ -182,7 +162,6 @@ class Node(Process):
         self._writing = False
         self.core.out_of_room = False
         self.send(batch.sends)
-        self.core.shaper.written(self.core.traffic.writing_bytes, self._writing_ms, self.now().monotonic_ms)
         self.core.written(batch)
         for reading in self.core.copies.take_snapshot_loads():
             self.timer(LOADING_US, self._load_snapshot, reading)

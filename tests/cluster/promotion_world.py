@@ -83,7 +83,7 @@ class PromotionWorld(World):
     def load_manager(self, manager: str, cpu: float, *waits_for: Bottleneck) -> None:
         """The manager reports this from now on, in place of what it measures."""
         core = self.managers[manager].core
-        env, core.shedding.report = core.env, lambda queues: None
+        env, core.admission.saturations.report = core.env, lambda queues: None
         env.cpu, env.saturations = cpu, tuple(Saturation(one, 1_000, 1_000, 0, ()) for one in waits_for)
 
     def add_queue(self) -> ShardKey:

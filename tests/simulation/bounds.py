@@ -8,7 +8,7 @@ from typing import Any
 
 from distribution_manager.core import commit_notices, ownership, timers
 from distribution_manager.core.cluster import failure_detector, link_credit
-from distribution_manager.core.overload import congestion_window, cpu_scheduler, fair_queue
+from distribution_manager.core.overload import admission, congestion_window, cpu_scheduler
 from distribution_manager.core.placement import node_balance, node_imbalance, node_rates, repair
 from distribution_manager.core.routing import flow_control
 from distribution_manager.core.shard import (
@@ -35,11 +35,11 @@ from shadow_nodes.storage.log import segments
 PLACES: dict[str, list[tuple[Any, str]]] = {
     "checkpoint_rows": [(checkpoint_policy, "CHECKPOINT_ROWS_MAX")],
     "window_bytes": [(replication_and_commit, "WINDOW_BYTES_MAX"), (replication_and_commit, "AWAY_WINDOW_BYTES_MAX")],
-    "flight_bytes": [(congestion_window, f"SIZE_BYTES_{which}") for which in ("MIN", "INITIAL", "MAX")],
-    "round_cost": [(cpu_scheduler, "ROUND_COST")],
+    "flight_bytes": [(congestion_window, f"SIZE_BYTES_{which}") for which in ("MIN", "MAX")],
+    "round_cost": [(cpu_scheduler, f"ROUND_COST_{which}") for which in ("MIN", "FIRST")],
     "reserve_bytes": [(flow_control, "RESERVE_BYTES")],
     "stuck_bytes": [(flow_control, "STUCK_BYTES_MAX")],
-    "admission_wait_ms": [(fair_queue, "ADMISSION_WAIT_MS"), (fair_queue, "SAMPLE_MS")],
+    "admission_wait_ms": [(admission, "ADMISSION_WAIT_MS")],
     "metered_bytes": [(waiting_receives, "METERED_BACKLOG_BYTES")],
     "append_bytes": [(replica, "APPEND_BYTES_MAX"), (replication_and_commit, "PIECE_BYTES")],
     "ping_bytes": [(link_credit, "PIECE_BYTES")],

@@ -8,13 +8,9 @@ between different connections. A lost packet delays its message, and all later o
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
-from math import inf
 from typing import TYPE_CHECKING, Any, Protocol
 
 from distribution_manager.core.cluster.manager_messages import decode_manager_frame, encode_manager_frame
-from distribution_manager.links.interleaving import Interleaver
-from shadowq.protocol.fragments import ACK, MARK, Reassembly, acknowledgement, arrival_s
 from shadowq.protocol.node_messages import decode_to_manager, decode_to_node, encode_frame
 from tests.cluster.connection import FIN, Connection
 from tests.cluster.loop import MS, SECOND
@@ -146,26 +142,9 @@ class TcpConnection(Connection):
         self.broken = False
         """The connection was reset. Messages on their way do not arrive any more."""
         self.stalled = False
-        self._interleaver = Interleaver(
-            self.encode, partial(self.send, dialler), lambda size: dialler.core.pacing(listener.name, size)
-        )
-        self._reassembly = Reassembly()
-        self._due_s = inf
 
     def send_encoded(self, sender: Process, messages: list[Any]) -> None:
-        frame = self.encode(messages)
-        if sender is self.dialler and self._interleaver.takes(messages, frame):
-            self._advance()
-        else:
-            self.send(sender, frame)
-
-    def _advance(self) -> None:
-        """As InterleavingWriter."""
-        now_s = self.network.world.loop.now_us / SECOND
-        due_s = self._interleaver.advance(now_s) if self.ends[0].open else inf
-        if due_s < inf and not now_s < self._due_s <= due_s:
-            self._due_s = due_s
-            self.dialler.timer((due_s - now_s) * SECOND + MS, self._advance)
+        self.send(sender, self.encode(messages))
 
     def carry(self, source: Process, payload: Any) -> None:
         (self.to_listener if source is self.dialler else self.to_dialler).send(payload)
@@ -175,13 +154,6 @@ class TcpConnection(Connection):
             super().accept(first)
 
     def hand_over(self, target: Process, payload: Any) -> None:
-        if payload[: len(ACK)] == ACK:
-            self._interleaver.window.acknowledged(arrival_s(payload), self.network.world.loop.now_us / SECOND)
-            self._advance()
-            return
-        if payload[:1] == MARK:
-            self.send(target, acknowledgement(target.now().monotonic_ms / 1000))
-            payload = self._reassembly.add(payload) or []
         super().hand_over(target, self._decode(target, payload) if isinstance(payload, bytes) else payload)
 
     def encode(self, messages: list[Any]) -> bytes:

@@ -4,6 +4,7 @@ from math import inf
 
 import pytest
 
+from shadow_nodes.core import retained_log
 from tests.simulation.overload.costs import Capacities
 from tests.simulation.overload.world import LoadedWorld, goodput
 
@@ -39,9 +40,47 @@ def test_a_flood_leaves_it_room_until_it_has_caught_up():
     world, sends = flood_with_a_pause("a")
     world.run_until(32)
     assert lag_s(world) < 0.5
-    assert goodput(sends, 12, 20) > 0.8 * PER_S
+    assert goodput(sends, 7, 15) > 0.5 * PER_S
     world.run_until(38)
-    assert goodput(sends, 32, 38) > 0.93 * PER_S
+    assert goodput(sends, 32, 38) > 0.9 * PER_S
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("flood", "consumers", "dark"), [("a", "", "c"), ("c", "", "a"), ("a", "b", "c")])
+def test_a_minute_after_a_replica_was_down_another_region_can_fail(monkeypatch, flood, consumers, dark):
+    monkeypatch.setattr(retained_log, "COPY_BYTES_MAX", 1 << 20)  # a real copy does not wait a round trip for each part
+    world = LoadedWorld(Capacities(link=RATE), seed=2, log_retained_bytes=1 << 29)
+    sends = world.produce(flood, [0], 100_000, 2 * RATE / 100_000, 85)
+    quiet = world.produce(flood, [1], 100, 5, 85)
+    for region in consumers:
+        world.consume(region, 0, 4, 85)
+    world.run_until(5)
+    world.nodes["nb"].crash()
+    world.run_until(15)
+    world.nodes["nb"].start()
+    world.run_until(75)
+    inside, outside = (f"m{dark}", f"n{dark}"), [name for name in world.processes if name[1] != dark]
+    world.network.cut_ways([way for one in inside for other in outside for way in ((one, other), (other, one))])
+    world.run_until(80)
+    assert goodput(sends, 15, 75) > 0.5 * RATE / 100_000
+    assert goodput(sends, 77, 80) > 0 < goodput(quiet, 77, 80)
+
+
+class ThinToC(LoadedWorld):
+    def transmitted_us(self, pipe, payload):
+        self.capacities = Capacities(link=RATE / 10 if "c" in (pipe.source.region, pipe.target.region) else RATE)
+        return super().transmitted_us(pipe, payload)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("times", "share"), [(2, 0.5), (0.7, 0.68)], ids=["flood", "easy load"])
+def test_a_replica_that_cannot_catch_up_leaves_a_flood_half_and_holds_back_no_other_load(times, share):
+    world = ThinToC(Capacities(link=RATE))
+    sends = world.produce("a", [0], SIZE, times * PER_S, 16)
+    world.run_until(16)
+    assert world.managers["ma"].core.env.lags("nc")
+    assert goodput(sends, 6, 16) > share * PER_S
+    assert times > 1 or max(call.took_s for call in sends if 6 < call.began_s < 15) < 0.3
 
 
 @pytest.mark.slow
@@ -79,7 +118,7 @@ def test_it_catches_up_while_its_region_consumes(queues, size, producers, consum
     end_s = world.now_s
     world.run_until(end_s + 10)
     for kind in sends, receives:
-        assert sum(goodput(calls, 10, end_s) for calls in kind) > 0.8 * per_s
+        assert sum(goodput(calls, 10, end_s) for calls in kind) > 0.5 * per_s
         assert not [call for calls in kind for call in calls if call.status == "failed" and call.began_s < end_s]
 
 

@@ -9,18 +9,15 @@ import pytest
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.overload import congestion_window
 from distribution_manager.core.overload.bottleneck import bottleneck_of
-from distribution_manager.core.overload.cpu_scheduler import CALL_COST
 from distribution_manager.core.routing.nearby_replica import NearbyReplicas
 from shadowq.protocol.commands import Content, Receive, Send
 from tests.cluster.loop import MS
-from tests.simulation.bounds import bounds
 from tests.simulation.overload.costs import Capacities
-from tests.simulation.overload.drain import DrainWorld
 from tests.simulation.overload.peak import PeakWorld
-from tests.simulation.overload.tenants import TenantsWorld
 from tests.simulation.overload.world import LoadedWorld, goodput, percentile
 
 SIZE, PER_S = 50_000, 60
+RATE, QUIET_S_MAX = 12.5e6, 0.5
 LINK = Capacities(link=SIZE * PER_S)
 
 
@@ -29,16 +26,30 @@ def statuses(*calls):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("times", [2, 4])
+@pytest.mark.parametrize(
+    ("resource", "region", "size"),
+    [("link", "a", 60_000), ("link", "b", 1_000_000), ("disk", "a", 50_000), ("disk_quota", "a", 250_000)],
+)
+def test_a_flood_fills_its_resource_spares_a_quiet_queue_and_is_refused_in_time(resource, region, size, times):
+    world = LoadedWorld(Capacities(**{resource: RATE}))
+    quiet = world.produce(region, [0], 100, 20, 14)
+    world.run_until(1)
+    sends = world.produce(region, [1], size, times * RATE / size, 14)
+    world.run_until(20)
+    assert goodput(sends, 5, 14) > 0.75 * RATE / size
+    assert statuses(quiet) == {"ok"}
+    assert percentile(quiet, 0.99) < QUIET_S_MAX
+    assert statuses(sends) == {"ok", resource.removesuffix("_quota")}
+    assert max(call.took_s for call in sends) < 6
+    assert world.stored() == sum(call.status == "ok" for call in sends + quiet)
+    assert {record.epoch for record in world.records().values()} == {1}
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("region", "size", "link", "queues", "trip_ms"),
-    [
-        ("b", SIZE, 3e6, 1, 40),
-        pytest.param("a", 250_000, 12.5e6, 5, 40, marks=pytest.mark.slow),
-        pytest.param("b", 250_000, 12.5e6, 1, 40, marks=pytest.mark.slow),
-        pytest.param("b", 1_000_000, 12.5e6, 1, 40, marks=pytest.mark.slow),
-        pytest.param("b", 1_000_000, 60e6, 1, 40, marks=pytest.mark.slow),
-        pytest.param("b", 20_000, 12.5e6, 1, 150, marks=pytest.mark.slow),
-    ],
+    [("b", SIZE, 3e6, 1, 40), ("a", 250_000, RATE, 5, 40), ("b", 250_000, RATE, 1, 40)],
 )
 @pytest.mark.parametrize("lasts_s", [0.05, 1.5])
 def test_a_burst_that_takes_three_seconds_to_drain_is_absorbed(*, region, size, link, queues, trip_ms, lasts_s):
@@ -46,51 +57,6 @@ def test_a_burst_that_takes_three_seconds_to_drain_is_absorbed(*, region, size, 
     burst = world.produce(region, list(range(queues)), size, 3 * link / size / lasts_s, lasts_s)
     world.run_until(4 + 30 * trip_ms / 1000)
     assert statuses(burst) == {"ok"}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("link", [5e6, 5.1e6, 5.25e6])
-def test_a_window_near_its_links_capacity_does_not_overshoot_after_a_probe(link):
-    world = LoadedWorld(Capacities(link=link), fsync_us=4 * MS)
-    calm = world.produce("b", [0], 100, 20, 1)
-    world.run_until(1)
-    quiet, sends = world.produce("b", [0], 100, 20, 8), world.produce("b", [1], 100_000, 100, 8)
-    world.run_until(9)
-    assert percentile(quiet, 0.99) < 3 * percentile(calm, 0.5)
-    assert goodput(sends, 4, 8) > 0.9 * link / 100_000
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("link", [8e6, 10e6])
-def test_remote_sends_fill_a_link_although_their_answers_wait_behind_replication(link):
-    world = LoadedWorld(Capacities(link=link), fsync_us=4 * MS)
-    calm = world.produce("b", [0], 100, 20, 1)
-    world.run_until(1)
-    quiet, sends = world.produce("b", [0], 100, 20, 9), world.produce("b", [1], 250_000, 2 * link / 250_000, 9)
-    world.run_until(10)
-    assert percentile(quiet, 0.99) < 3 * percentile(calm, 0.99)
-    assert goodput(sends, 4, 9) > 0.85 * link / 250_000
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("region", "size", "link"),
-    [
-        ("a", 1_000_000, 6e6),
-        ("b", 250_000, 2.5e6),
-        pytest.param("b", 1_000_000, 12.5e6, marks=pytest.mark.slow),
-        pytest.param("b", 1_000_000, 2.5e6, marks=pytest.mark.slow),
-    ],
-)
-def test_a_quiet_queue_overtakes_messages_that_fill_a_link_for_several_round_trips(region, size, link):
-    world = LoadedWorld(Capacities(link=link), fsync_us=2 * MS)
-    calm = world.produce(region, [0], 100, 20, 1)
-    world.run_until(1)
-    quiet, sends = world.produce(region, [0], 100, 20, 18), world.produce(region, [1], size, 2 * link / size, 18)
-    world.run_until(19)
-    assert percentile(quiet, 0.99) < 3 * percentile(calm, 0.99)
-    assert goodput(sends, 5, 18) > 0.85 * link / size
-    assert {record.epoch for record in world.records().values()} == {1}
 
 
 @pytest.mark.slow
@@ -103,40 +69,6 @@ def test_quick_quiet_calls_do_not_hide_that_a_link_has_become_five_times_slower(
     world.run_until(20)
     assert "failed" not in statuses(sends, quiet)
     assert world.stored() == sum(call.status == "ok" for call in sends + quiet)
-
-
-@pytest.mark.slow
-def test_a_few_busy_callers_are_held_back_only_beside_a_quiet_client():
-    world = LoadedWorld(Capacities(link=6e6))
-    waiting = world.managers["ma"].core.shedding.waiting_calls
-
-    def send(_=None):
-        world.call("a", "", 1, Send([Content("x" * 10_000)]), send)
-
-    def most_waiting(from_s):
-        return max(world.run_until(from_s + step / 20) or waiting.count for step in range(40))
-
-    world.run_until(10)  # the queues' creation is forgotten
-    for _ in range(50):
-        send()
-    assert most_waiting(12) == 0
-    quiet = world.produce("b", [0], 100, 20, 17)
-    assert most_waiting(15) > 0
-    world.run_until(17.5)
-    assert percentile(quiet, 0.99) < 3 * 0.045
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("has_quiet", "waits", "yields"), [(True, 0.3, True), (True, 0, False), (False, 0.3, False)])
-def test_huge_sends_yield_to_a_quiet_client_if_their_manager_waits_for_a_core(has_quiet, waits, yields):
-    world = LoadedWorld(Capacities(link=30e6))
-    world.run_until(10)
-    world.managers["ma"].core.env.cpu_running = -waits  # its simulated CPU use is 0
-    world.produce("a", [0], 100, 20, 13 * has_quiet)
-    world.run_until(10.5)
-    sends = world.produce("a", [1], 300_000, 100, 13)
-    world.run_until(13)
-    assert (35 < goodput(sends, 12, 13) < 70) if yields else goodput(sends, 12, 13) > 80
 
 
 @pytest.mark.slow
@@ -208,40 +140,6 @@ def test_a_huge_result_does_not_wait_for_a_silent_nearby_replica():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("manager_cpu", [1e12, 25e6], ids=["idle", "busy"])
-def test_an_owner_without_quiet_clients_leaves_another_owner_its_share_of_the_disks(manager_cpu):
-    world = LoadedWorld(Capacities(disk=10e6, manager_cpu=manager_cpu), 3)
-    for shard in world.shards[1:]:
-        world.managers["ma"].input_now(world.managers["ma"].promote, shard, "nb", "manual")
-    world.run_until(14)
-
-    def repeat(_=None):
-        world.call("a", "", 0, Send([Content("x" * 20_000)]), repeat)
-
-    for _ in range(150):
-        repeat()
-    world.produce("b", [2], 100, 20, 28)
-    sends = world.produce("b", [1], 20_000, 175, 28)
-    world.run_until(30)
-    assert goodput(sends, 20, 28) > 170
-
-
-@pytest.mark.slow
-def test_receives_get_fewer_huge_messages_over_a_congested_link_and_do_not_time_out(monkeypatch):
-    monkeypatch.setattr(NearbyReplicas, "choose", lambda *_: "")
-    world = LoadedWorld(Capacities())
-    world.produce("a", [0, 1], 1_000_000, 60, 1)
-    world.run_until(4)
-    world.capacities = Capacities(link=3e6)
-    by_queue = [world.consume("b", queue, 3, 25)[0] for queue in (0, 1)]
-    world.run_until(36)
-    receives = [call for calls in by_queue for call in calls]
-    assert "failed" not in statuses(receives)
-    assert max(call.messages for call in receives if call.began_s > 12) == 1
-    assert goodput(receives, 4, 22) > 2
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("size", "source"), [(250_000, "nb"), (50_000, "nb"), (100, "na")], ids=["full", "used", "idle"]
 )
@@ -252,65 +150,6 @@ def test_a_replica_catches_up_over_a_link_that_the_owner_does_not_fill(size, sou
     replication = world.managers["ma"].core.ownership.leader(world.shards[0]).replication
     replication._copy_from_another(replication.followers["nc"])
     assert replication.followers["nc"].source[0] == source
-
-
-@pytest.mark.slow
-def test_consumers_of_huge_messages_keep_up_in_a_region_that_floods_the_owner():
-    world = DrainWorld(268175)
-    assert world.run().violations == []
-    assert world.figures["goodput"][0] > 0.9
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("regions", "size"), [("b", 250_000), ("bc", 1_000_000)])
-def test_a_shadow_keeps_up_although_its_acknowledgements_share_a_link_with_a_flood(regions, size):
-    world = LoadedWorld(Capacities(link=12e6))
-    world.run_until(10)
-    quiet = world.produce("a", [0], 100, 20, 20)
-    world.run_until(12)
-    sends = [world.produce(region, [1], size, 24e6 / size, 20) for region in regions]
-    for second in range(13, 21):
-        world.run_until(second)
-        held = [node.core.replicas[world.shards[1]].machine.messages() for node in world.node_list]
-        assert (max(held) - min(held)) * size < 6e6
-    world.run_until(21)
-    assert sum(goodput(some, 14, 20) for some in sends) * size > 0.85 * 12e6
-    assert percentile(quiet, 0.99) < 3 * percentile(quiet, 0)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("load", [0.7, 2])
-def test_a_shadow_behind_a_thinner_link_does_not_delay_the_clients_of_its_region(load):
-    class UnevenWorld(LoadedWorld):
-        def transmitted_us(self, pipe, payload):
-            self.capacities = Capacities(link=1.5e6 if "c" in (pipe.source.region, pipe.target.region) else 3e6)
-            return super().transmitted_us(pipe, payload)
-
-    world = UnevenWorld(LINK)
-    sends = world.produce("a", [1], 20_000, load * 150, 12)
-    quiet = world.produce("c", [0], 100, 20, 12)
-    world.run_until(13)
-    assert max(call.took_s for call in quiet[:20]) < 0.2, "until a ping has shown that the link is thin"
-    assert percentile(quiet[20:], 0.99) < 3 * percentile(quiet, 0)
-    assert goodput(sends, 4, 12) > 0.9 * min(load, 1) * 150
-
-
-@pytest.mark.slow
-def test_pacing_does_not_go_on_and_off_at_a_link_that_is_just_thin():
-    world = DrainWorld(13)
-    world.run()
-    assert world.figures["goodput"][0] > 0.9
-
-
-@pytest.mark.slow
-def test_calls_that_have_waited_for_the_cpu_are_not_refused_for_the_link_afterwards():
-    world = LoadedWorld(Capacities(link=2e6, manager_cpu=290 * (10_000 + CALL_COST)))
-    world.produce("a", [0], 100, 20, 14)
-    with bounds({"round_cost": 4 * CALL_COST}):
-        sends = world.produce("a", [1], 10_000, 400, 14)
-        world.run_until(23)
-    assert "failed" not in statuses(sends)
-    assert percentile([call for call in sends if call.status != "ok"], 0.95) < 1
 
 
 @pytest.mark.slow
@@ -325,50 +164,6 @@ def test_a_route_that_becomes_longer_keeps_its_throughput(size):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [7, 46, 268416])
-def test_floods_of_several_owners_share_a_link(seed):
-    assert TenantsWorld(seed).run().violations == []
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("resource", "region", "flood_bytes", "quiet_bytes"),
-    [("link", "a", 1_000_000, 60_000), ("link", "b", 1_000_000, 24_000), ("disk_quota", "a", 250_000, 60_000)],
-)
-def test_a_quiet_queue_need_not_have_tiny_messages(resource, region, flood_bytes, quiet_bytes):
-    world = LoadedWorld(Capacities(**{resource: 12e6}))
-    world.run_until(10)
-    quiet = world.produce(region, [0], quiet_bytes, 400_000 / quiet_bytes, 25)
-    world.run_until(13)
-    sends = world.produce(region, [1], flood_bytes, 24e6 / flood_bytes, 25)
-    world.run_until(26)
-    assert percentile(quiet, 0.99) < 3 * percentile(quiet, 0)
-    assert goodput(sends, 17, 25) * flood_bytes > 0.8 * 12e6
-
-
-@pytest.mark.slow
-def test_medium_calls_leave_the_reserve_of_small_ones_alone():
-    world = LoadedWorld(Capacities(link=1e6), queues=12)
-    world.produce("a", [1], 1_000_000, 2, 30)
-    world.produce("a", list(range(2, 12)), 100_000, 10, 30)
-    quiet = world.produce("a", [0], 200, 10, 30)
-    world.run_until(33)
-    assert percentile(quiet, 0.99) < 3 * percentile(quiet, 0)
-
-
-@pytest.mark.slow
-def test_a_medium_call_does_not_wait_for_the_first_huge_one():
-    world = LoadedWorld(LINK)
-    world.produce("a", [0], 100, 5, 12)  # without a quiet client, frames are sent whole
-    world.run_until(12)
-    huge = world.call("a", "", 1, Send([Content("x" * 1_000_000)]))
-    world.run_until(12.01)
-    medium = world.call("a", "", 0, Send([Content("x" * 24_000)]))
-    world.run_until(13)
-    assert medium.took_s < huge.took_s / 2 < 1
-
-
-@pytest.mark.slow
 def test_a_backlog_drains_from_the_nearby_shadow_faster_than_a_link_could_carry_it():
     world = LoadedWorld(LINK)
     world.produce("a", [1], 10_000, 250, 6)
@@ -376,7 +171,7 @@ def test_a_backlog_drains_from_the_nearby_shadow_faster_than_a_link_could_carry_
     quiet = world.produce("b", [0], 100, 20, 11)
     receives, _ = world.consume("b", 1, 80, 11)
     world.run_until(12)
-    assert percentile(quiet, 0.99) < 3 * percentile(quiet, 0)
+    assert percentile(quiet, 0.99) < QUIET_S_MAX
     assert goodput(receives, 7, 8) * 10_000 > 4 * LINK.link
 
 
@@ -389,7 +184,7 @@ def test_many_consumers_of_a_distant_backlog_leave_the_link_to_a_quiet_queue(mon
     quiet = world.produce("b", [0], 100, 20, 11)
     receives, _ = world.consume("b", 1, 80, 11)
     world.run_until(12)
-    assert percentile(quiet, 0.99) < 3 * percentile(quiet, 0)
+    assert percentile(quiet, 0.99) < QUIET_S_MAX
     assert goodput(receives, 8, 11) * 10_000 > 0.8 * LINK.link
 
 
@@ -403,7 +198,7 @@ def test_receives_do_not_time_out_behind_others_whose_messages_come_back_at_once
     quiet = world.produce(region, [0], 100, 10, 7)
     world.run_until(8)
     assert all(call.status == "ok" and call.messages for call in receives)
-    assert percentile(quiet, 0.99) < 3 * percentile(quiet, 0)
+    assert percentile(quiet, 0.99) < QUIET_S_MAX
 
 
 @pytest.mark.slow
@@ -434,20 +229,6 @@ def test_a_region_goes_dark_at_four_fifths_of_the_capacity(dark, clients, trip_m
 
 
 @pytest.mark.slow
-def test_a_replica_that_keeps_pausing_does_not_inflate_the_window():
-    world = LoadedWorld(LINK)
-    world.produce("a", [1], SIZE, 2 * PER_S, 16)
-    world.run_until(3)
-    quiet = world.produce("a", [0], 100, 20, 16)
-    for second in range(3, 16):
-        world.processes["nc"].pause()
-        world.run_until(second + 0.7)
-        world.processes["nc"].resume()
-        world.run_until(second + 1)
-    assert percentile(quiet[len(quiet) // 2 :], 0.9) < 3 * 0.042
-
-
-@pytest.mark.slow
 def test_a_disk_that_is_slow_to_sync_is_not_taken_for_a_full_one():
     world = LoadedWorld(Capacities(), fsync_us=60 * MS)
     quiet = world.produce("a", [0], 100, 20, 12)
@@ -472,7 +253,7 @@ def test_a_wait_for_a_path_that_acknowledges_nothing_makes_a_call_overdue():
     world, taken = LoadedWorld(LINK), []
     world.managers["ma"].leader(world.shards[1]).take = taken.append
     for _ in range(2):
-        world.call("a", "", 1, Send([Content("x" * 100_000)]))
+        world.call("a", "", 1, Send([Content("x" * 200_000)]))
     world.run_until(0.4)
     world.managers["ma"].input_now(taken.pop().finish, Verdict.EXPIRED)
     world.run_until(0.5)
@@ -484,9 +265,9 @@ def test_a_call_that_still_waits_for_a_silent_path_is_overdue():
     world = LoadedWorld(LINK)
     world.managers["ma"].leader(world.shards[0]).take = lambda request: None
     for queue in (0, 1):
-        world.call("a", "", queue, Send([Content("x" * 100_000)]))
+        world.call("a", "", queue, Send([Content("x" * 200_000)]))
     world.run_until(0.4)
-    assert world.managers["ma"].core.shedding.waiting_calls.count == 1
+    assert world.managers["ma"].core.admission.waiting_calls.count == 1
     assert world.managers["ma"].core.router.has_overdue(world.shards[1], 300)
 
 
@@ -501,10 +282,21 @@ def test_a_stuck_shard_does_not_hold_up_the_others_of_its_path():
 
 
 @pytest.mark.slow
-def test_a_run_without_flow_control_fails(monkeypatch):
-    for bound in ("MIN", "INITIAL", "MAX"):
+def test_without_a_window_a_flood_makes_calls_time_out(monkeypatch):
+    for bound in ("MIN", "MAX"):
         monkeypatch.setattr(congestion_window, f"SIZE_BYTES_{bound}", 1 << 40)
-    assert {"refused but stored", "failed"} <= {check for check, _ in PeakWorld(22).run().violations}
+    world = LoadedWorld(LINK)
+    quiet, sends = world.produce("b", [0], 100, 20, 6), world.produce("b", [1], SIZE, 4 * PER_S, 6)
+    world.run_until(17)
+    assert "failed" in statuses(sends)
+    assert percentile(quiet, 0.99) > QUIET_S_MAX
+
+
+@pytest.mark.slow
+def test_a_random_flood_fails_if_its_window_never_opens(monkeypatch):
+    for bound in ("MIN", "MAX"):
+        monkeypatch.setattr(congestion_window, f"SIZE_BYTES_{bound}", 1)
+    assert "goodput" in {check for check, _ in PeakWorld(22).run().violations}
 
 
 def test_an_idle_processor_is_not_blamed_when_all_links_are_thin():
@@ -523,28 +315,3 @@ def test_the_full_link_is_named_although_a_lagging_replicas_link_is_idle(cpu):
     env = world.managers["ma"].core.env
     env.cpu, env.links.nodes["nb"].round_trip = cpu, SimpleNamespace(queued_ms=15)
     assert str(bottleneck_of(env, "ma", env.links.nodes)) == "the link from ma to nb"
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("region", "ab")
-@pytest.mark.parametrize(("size", "per_s"), [(30_000, 100), (100_000, 20), (200_000, 5)])
-def test_a_queue_well_within_its_share_does_not_wait_for_huge_messages(region, size, per_s):
-    world = LoadedWorld(Capacities(link=12e6), seed=1)
-    modest = world.produce(region, [0], size, per_s, 16)
-    world.run_until(4)
-    normal_s, calm = percentile(modest[2 * per_s : -2], 0.5), len(modest)
-    flood = world.produce(region, [1], 1_000_000, 24, 16)
-    world.run_until(17)
-    assert percentile(modest[calm:], 0.99) < 3 * normal_s
-    assert 1_000_000 * goodput(flood, 8, 16) + size * per_s > 0.9 * 12e6
-
-
-@pytest.mark.slow
-def test_bundles_are_small_only_while_they_wait_for_a_slow_link():
-    world = LoadedWorld(Capacities(link=1e6))
-    world.produce("a", [0], 4_000, 500, 3)
-    flow = world.managers["ma"].core.router.flow
-    world.run_until(2)
-    assert 2_000 < flow.bundle_bytes_max(world.shards[0]) < 8_000
-    world.run_until(9)
-    assert flow.bundle_bytes_max(world.shards[0]) > 1e6

@@ -142,7 +142,7 @@ class CheckupApi(Handlers):
         since_s = time.time() - REFUSALS_WITHIN_S
         mistakes = self._requests.mistakes
         refused = [one for one in mistakes if one.status == http.HTTPStatus.FORBIDDEN or one.code == "RequestThrottled"]
-        async for some in in_slices(self._requests.overloads):
+        async for some in in_slices(list(self._requests.overloads)):
             refused += some
         counts = Counter((record.client, record.counted_code) for record in refused if record.unix_s >= since_s)
         most = counts.most_common(REFUSED_CLIENTS_MAX)

@@ -49,7 +49,7 @@ class RequestsApi(Handlers):
         log, me = self._requests, self._core.config.manager
         records: list[RequestRecord] = []
         successes = [] if query.get("errors") else list(log.successes)
-        for kept in (list(log.failures), list(log.mistakes), log.overloads, successes):
+        for kept in (list(log.failures), list(log.mistakes), list(log.overloads), successes):
             matches = [record async for some in in_slices(kept) for record in some if _matches(query, record)]
             records += matches[-LISTED_MAX - 1 :]
         records.sort(key=lambda record: record.unix_s)

@@ -25,7 +25,6 @@ from shadowq.protocol.etcd_reports import EtcdReport
 from shadowq.protocol.limits import SILENCE_BOUND_MS
 from shadowq.protocol.link_reports import LinkReport
 from shadowq.protocol.node_messages import NO_FAULTS, LinkState, Load, Sighting, Welcome
-from shadowq.protocol.saturation import Saturation
 
 _SMOOTHING = 1 / 8
 """The weight of a new sample, as for TCP's round-trip time (RFC 6298)."""
@@ -152,8 +151,6 @@ class ManagerLink:
         self.load: ManagerLoad | None = None
         self.view: View | None = None
         self.heard_ms = self.pulsed_ms = now_ms
-        self.large_ms = -inf
-        """When a large operation was last forwarded over it."""
         self.lapsed = False
         """Its answers to pulses are overdue."""
         self.round_trip = round_trip
@@ -206,15 +203,6 @@ class FailureDetector:
             self._short_of_room.discard(node)
         else:
             self._short_of_room.add(node)
-
-    def saturations(self) -> list[Saturation]:
-        """Those that other managers report."""
-        return [one for link in self.managers.values() if link.view for one in link.view.saturations]
-
-    def congested_regions(self, own_region: str, now_ms: int) -> set[str]:
-        """The regions at both ends of the links in which entries queue."""
-        regions = {link.region for node, link in self.nodes.items() if now_ms < self.credits[node].congested_until_ms}
-        return regions and regions | {own_region}
 
     def expects(self, node: str, now_ms: int) -> bool:
         """Whether this process has just started, and may still get its first link to the node."""

@@ -54,7 +54,7 @@ class HealthReports:
 
     def own(self) -> View:
         env, has_etcd = self._env, not self._env.directory.age_ms
-        nodes = {node: _node_view(link, env.trails(node)) for node, link in env.links.nodes.items()}
+        nodes = {node: _node_view(link, env.lags(node)) for node, link in env.links.nodes.items()}
         return View(nodes, has_etcd, tuple(self._stalled), env.cpu, env.saturations, env.directory.shards_revision)
 
     def of_others(self) -> dict[ManagerProcess, View | None]:

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from distribution_manager.core.cluster.failure_detector import ManagerLink
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.environment import Environment
-from distribution_manager.core.overload.congestion_window import DELAY_MS
 from shadowq.protocol.node_messages import Load
 from shadowq.protocol.saturation import DISK, LINK, MANAGER_CPU, NODE_CPU, Bottleneck
 
@@ -16,6 +14,8 @@ BUSY_DISK_SHARE, FULL_SHARE = 0.5, 0.85
 """A disk at its quota is busy only while it stalls. Beside it, a processor has to be nearly full to be named."""
 IDLE_SHARE = 0.3
 """A processor or disk that is less busy is never named."""
+QUEUED_MS_MIN = 5
+"""Pings wait at least so long on a saturated link."""
 ALIKE_SHARE = 0.7
 """Of the quorum's load. Nodes with more are named together: relieving just one of them may gain nothing."""
 
@@ -23,13 +23,6 @@ ALIKE_SHARE = 0.7
 def _disk_busy(load: Load) -> float:
     """Writes also take long if the node mostly waits for a processor."""
     return load.disk_busy if load.loop_busy - load.cpu < max(IDLE_SHARE, load.disk_busy / 2) else 0.0
-
-
-def answer_wait_ms(to_owner: ManagerLink, nodes: Collection[str]) -> float:
-    """How long a remote owner's answers wait in a queue that their operations have met on the way to a quorum."""
-    views = {} if to_owner.view is None else to_owner.view.nodes
-    delays = sorted(views[node].queued_ms for node in nodes if node in views)
-    return min(to_owner.round_trip.queued_ms, max(delays[: quorum(len(nodes))], default=0))
 
 
 def bottleneck_of(env: Environment, owner: str, nodes: Collection[str]) -> Bottleneck:
@@ -63,13 +56,13 @@ def bottleneck_of(env: Environment, owner: str, nodes: Collection[str]) -> Bottl
         here = [link.round_trip.queued_ms for link in linked.values() if link.region == env.region]
         queued_ms, link_name = to_owner.round_trip.queued_ms - min(here, default=0), f"{me} to {owner}"
     queued_ms -= 2 * min(at_owner, default=0)  # no link explains that one: the owner or its node is slow
-    if queued_ms >= DELAY_MS / 2:
+    if queued_ms >= QUEUED_MS_MIN:
         return Bottleneck(LINK, link_name)
     is_idle = max(cpu, node_cpu, disk_busy) < IDLE_SHARE
     if not is_idle and disk_busy > min(BUSY_DISK_SHARE, max(cpu, node_cpu)):
         return Bottleneck(DISK, disk)
     # a replica that has fallen behind has an idle link, but is in no quorum
     queued_ms, node = max(((ms - min(at_owner, default=0), one) for one, ms in delays.items()), default=(0, ""))
-    if queued_ms >= DELAY_MS / 2:
+    if queued_ms >= QUEUED_MS_MIN:
         return Bottleneck(LINK, f"{owner} to {node}")
     return Bottleneck(LINK, link_name) if is_idle else busiest

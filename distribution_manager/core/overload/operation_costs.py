@@ -7,14 +7,9 @@ and do not wait for messages, until one comes back empty. Large results over a c
 
 from __future__ import annotations
 
-from typing import NamedTuple
-
-from msgspec.structs import replace
-
 from distribution_manager.core.limits import DEPENDENCY_WEIGHT_BYTES
 from distribution_manager.core.overload.fair_queue import BACKGROUND, DELETES, RECEIVES, SENDS
 from shadowq.protocol.commands import (
-    FINGERPRINT_BYTES,
     Accept,
     Cancel,
     ChangeVisibility,
@@ -32,14 +27,11 @@ from shadowq.protocol.commands import (
     total_memory_bytes,
     weight_bytes,
 )
-from shadowq.protocol.limits import KIB, MESSAGE_WEIGHT_BYTES
+from shadowq.protocol.limits import MESSAGE_WEIGHT_BYTES
 
 OPERATION_BYTES = 256
 """For its ids, and for the work that does not depend on its size."""
 SIZE_SMOOTHING = 0.25
-CONGESTED_RESULT_BYTES_MAX = 512 * KIB
-"""Or one message. A window cannot hold back a part of a result, and one that comes too late has used the link, and its
-messages' receive counts, for nothing."""
 NEARBY_RESULT_SHARE = 1 / 8
 """A result from this region's replica crosses no link and is not written. At its full cost, consumers in one region
 could not keep up with producers in three, since each manager's window gets about the same share."""
@@ -73,10 +65,6 @@ def size_of(command: Command | None) -> int:  # noqa: PLR0911 - a table
     return MESSAGE_WEIGHT_BYTES if type(command) is Recall else 0
 
 
-def result_cost(size_bytes: float, is_nearby: bool) -> int:
-    return OPERATION_BYTES + int(NEARBY_RESULT_SHARE * size_bytes if is_nearby else size_bytes)
-
-
 def held_bytes(command: Command | None) -> int:
     """The memory of its messages."""
     if isinstance(command, Send):
@@ -84,39 +72,16 @@ def held_bytes(command: Command | None) -> int:
     return sum(memory_bytes(message.content) for message in command.messages) if type(command) is Accept else 0
 
 
-class _Expected(NamedTuple):
-    """``size_bytes``: for each message that is asked for. ``message_bytes``: for each that comes."""
-
-    size_bytes: float
-    message_bytes: float
-    is_nearby: bool = False
-
-
-class ReceiveSizes(dict[ShardKey, _Expected]):
-    """For the shards whose receives are metered."""
+class ReceiveSizes(dict[ShardKey, float]):
+    """For the shards whose receives are metered: the expected cost of each message that is asked for."""
 
     def cost_of(self, shard: ShardKey, command: Receive) -> int:
-        size_bytes, message_bytes, is_nearby = self[shard]
-        return result_cost(max(command.max_messages * size_bytes, message_bytes), is_nearby)
-
-    def shortened(self, shard: ShardKey, command: Receive) -> Receive:
-        """For a congested link. The calls that a bundle loses run alone, as when it finds too few messages."""
-        size_bytes, message_bytes, _ = self[shard]
-        count = max(1, int(CONGESTED_RESULT_BYTES_MAX / max(1, size_bytes, message_bytes)))
-        if count >= command.max_messages:
-            return command
-        return replace(command, max_messages=count, calls=command.calls[: count * FINGERPRINT_BYTES])
-
-    def are_nearby(self, shard: ShardKey) -> bool:
-        return shard in self and self[shard].is_nearby
+        return OPERATION_BYTES + int(command.max_messages * self[shard])
 
     def hear_backlog(self, shard: ShardKey, summary: Summary) -> None:
         if summary.held:
-            mean_bytes = summary.held_bytes / summary.held
-            self.setdefault(shard, _Expected(mean_bytes, mean_bytes))
+            self.setdefault(shard, summary.held_bytes / summary.held)
 
-    def hear_result(self, shard: ShardKey, size_bytes: int, asked: int, got: int, is_nearby: bool) -> None:
-        if size_bytes:
-            before = self[shard].size_bytes if shard in self else size_bytes / asked
-            smoothed = before + SIZE_SMOOTHING * (size_bytes / asked - before)
-            self[shard] = _Expected(smoothed, size_bytes / got, is_nearby)
+    def hear_result(self, shard: ShardKey, cost: float, asked: int) -> None:
+        before = self.get(shard, cost / asked)
+        self[shard] = before + SIZE_SMOOTHING * (cost / asked - before)

@@ -388,7 +388,7 @@ class Promoter:
         here = next((placement for placement in ranked if placement.sites[0].node == record.primary), None)
         fit = (one.sites[0] for one in ranked if here and not _slower(here, one) and self._may_be_primary(leader, one))
         # what our clients would forward there takes the link that the node needs to catch up with other shards
-        crowds = self._env.lacks_bandwidth and clients.get(self._env.region, 0) > 0
+        crowds = clients.get(self._env.region, 0) > 0
         fit = (site for site in fit if not (crowds and self._env.lags(site.node)))
         elsewhere = (site for site in fit if site.region != self._env.region)
         return [site for site in elsewhere if not self._node_loads.exceeds(site.node, thresholds)]

@@ -24,9 +24,8 @@ from distribution_manager.core.limits import (
     REROUTE_INTERVAL_MS,
     UNREACHED_MS,
 )
-from distribution_manager.core.overload.congestion_window import LARGE_BYTES
-from distribution_manager.core.overload.load_shedding import LoadShedding
-from distribution_manager.core.overload.operation_costs import OPERATION_BYTES, held_bytes, size_of
+from distribution_manager.core.overload.admission import Admission
+from distribution_manager.core.overload.operation_costs import held_bytes, size_of
 from distribution_manager.core.overload.waiting_limits import COUNTED_BYTES_MIN, WaitingBytes
 from distribution_manager.core.queue_config.shard_layout import further_shards
 from distribution_manager.core.routing.flow_control import FlowControl
@@ -48,10 +47,12 @@ from shadowq.protocol.commands import (
     Watch,
     weight_bytes,
 )
-from shadowq.protocol.limits import NO_PROGRESS_MS, OPERATION_HOLD_MS
+from shadowq.protocol.limits import KIB, NO_PROGRESS_MS, OPERATION_HOLD_MS
 from shadowq.protocol.link_reports import DOWN_MS
 from shadowq.protocol.node_messages import Completed
 
+LARGE_BYTES = 64 * KIB
+"""A former owner does not pass on an operation of this size."""
 REDIRECTS_MS = 1_000
 """A manager that asks a former owner later probably cannot reach the new one."""
 
@@ -125,10 +126,10 @@ class Router:
         unreached: Callable[[ShardKey], None],
         next_owner: Callable[[ShardKey], ManagerProcess | None] = lambda shard: None,
         *,
-        shedding: LoadShedding,
+        admission: Admission,
     ) -> None:
         self._nearby = NearbyReplicas(env)
-        self.flow = FlowControl(env, shedding, self._nearby, self._route, self.wait)
+        self.flow = FlowControl(env, admission, self._route, self.wait)
         self.detours = Detours(env)
         self._retries = PacedRetries(env, self.reconsider)
         self._unlinked_ms: dict[str, int] = {}
@@ -159,8 +160,7 @@ class Router:
         """When a third manager last brought an answer of the shard's owner, within NO_PROGRESS_MS."""
         self.lost_ms: dict[ShardKey, int] = {}
         """When this manager ceased to own each shard, within REDIRECTS_MS."""
-        self._waiting_bytes = shedding.waiting_bytes
-        self._quiet_clients = shedding.quiet_clients
+        self._waiting_bytes = admission.waiting_bytes
         self._passing_bytes = WaitingBytes()
         """Apart from those: other managers have admitted these requests, and our clients must not crowd them out."""
         self._unconfirmed: dict[ShardKey, int] = {}
@@ -248,14 +248,9 @@ class Router:
 
     def _find_room(self, request: Request, room: WaitingBytes) -> bool:
         request.size_bytes = size_of(request.command)
-        if type(request.command) is not Tick:
-            caller = request.key + request.region
-            self._quiet_clients.count(caller, request.shard, OPERATION_BYTES + request.size_bytes)
         if request.size_bytes > self._env.links.largest_bytes:
             self._env.links.largest_bytes = request.size_bytes
         if request.size_bytes >= COUNTED_BYTES_MIN:
-            if request.size_bytes >= LARGE_BYTES:
-                self._quiet_clients.large_ms = request.arrived_ms
             size_bytes = held_bytes(request.command)
             if not room.admit((request.key, request.shard), size_bytes):
                 return False
@@ -277,8 +272,7 @@ class Router:
         is_local = request.is_answered and (link is None or link.region == self._env.region)
         is_forwarded = bool(request.forwarded_to) and not is_local
         queued_ms = (link.round_trip.last_queued_ms if link else 0.0) if is_forwarded else None
-        asked, got = request.command.max_messages, len(batch.messages)
-        self.flow.received(request, size_bytes, asked, got, queued_ms)
+        self.flow.received(request, size_bytes, request.command.max_messages, queued_ms)
         self._env.links.largest_bytes = max(self._env.links.largest_bytes, size_bytes)
         if is_forwarded:
             self._env.links.result_bytes += size_bytes
@@ -418,8 +412,6 @@ class Router:
         if owner is None or request.hops <= 0 or not self._choose_way(request, owner):
             return False
         request.nearby = self._nearby.choose(request)
-        if request.size_bytes >= LARGE_BYTES and (link := self._env.links.managers.get(request.forwarded_to)):
-            link.large_ms = self._env.now.monotonic_ms
         self._forward_number += 1
         request.forwarded = self._forward_number
         request.forwarded_ms = self._env.now.monotonic_ms
@@ -649,7 +641,6 @@ class Router:
             if request.forwarded:
                 self._forwarded.pop(request.forwarded, None)
             request.finish(Verdict.EXPIRED)
-        self._quiet_clients.review(now_ms)
         self._nearby.sweep()
         self.flow.sweep(request for mine in self._mine.values() for request in mine.values())
         self.relayed_ms = {shard: at_ms for shard, at_ms in self.relayed_ms.items() if now_ms - at_ms < NO_PROGRESS_MS}

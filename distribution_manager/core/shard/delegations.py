@@ -14,7 +14,6 @@ from operator import itemgetter
 
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.routing.request import Request
-from distribution_manager.core.shard.follower_progress import FollowerState
 from distribution_manager.core.shard.replication_and_commit import Replication
 from shadowq.protocol.limits import KIB, MIB
 from shadowq.protocol.node_messages import Delegate, Delegated
@@ -22,10 +21,6 @@ from shadowq.protocol.node_messages import Delegate, Delegated
 LATE_RESULT_BYTES_MIN = 64 * KIB
 LAG_BYTES_MAX = 4 * MIB
 SUBSTITUTED_BYTES_MIN = 1 * KIB
-QUEUED_MS_MIN = 5
-"""Pings wait so long on a link that a replica fills."""
-SOON_MS = 50
-"""A replica needs no substitute if it will have the entry within this, a round trip, and the result's transfer time."""
 
 
 class Delegations:
@@ -82,23 +77,7 @@ def substitute_for(request: Request, env: Environment, replication: Replication)
         return ""
     regions = {node: env.links.nodes[node].region for node in replication.followers if env.linked(node)}
     own = next((node for node, region in regions.items() if region == request.region), "")
-    is_congested = own and (env.lacks_bandwidth or env.links.nodes[own].round_trip.queued_ms >= QUEUED_MS_MIN)
-    if not is_congested or not _is_late(request, own, env, replication):
+    if not replication.is_held(own) or (request.is_delegated and request.nearby == own):
         return ""
     current = (one.node for one in replication.current_voters() if one.node != own)
     return next((node for node in current if regions.get(node, env.region) != env.region), "")
-
-
-def _is_late(request: Request, node: str, env: Environment, replication: Replication) -> bool:
-    """Whether the node still waits for the owner's entries. One that copies mostly does so over a shadow's link."""
-    follower = replication.followers[node]
-    if follower.state is not FollowerState.STREAMING:
-        return follower.state is FollowerState.PROBING
-    if not request.nearby:  # its manager avoids the node, or will ignore the advice
-        return True
-    if request.result_bytes < LATE_RESULT_BYTES_MIN and replication.is_held(node):
-        return True
-    credit = env.links.credits[node]
-    lag_bytes = (replication.commit_seq - follower.matched) * replication.entry_bytes
-    soon_bytes = (env.links.nodes[node].round_trip.least_ms + SOON_MS) * credit.bytes_per_ms
-    return lag_bytes * max(1, len(credit.waiting)) > request.result_bytes + soon_bytes  # shards take turns

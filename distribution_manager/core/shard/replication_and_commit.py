@@ -16,15 +16,14 @@ from operator import attrgetter
 import msgspec
 from msgspec.structs import replace
 
-from distribution_manager.core.cluster.link_credit import BEHIND_KEPT_MS, PIECE_BYTES
-from distribution_manager.core.cluster.node_lag import Progress
+from distribution_manager.core.cluster.link_credit import PIECE_BYTES
 from distribution_manager.core.cluster.quorum import JointQuorum, quorum
 from distribution_manager.core.cluster.records import ReplicaId
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import LEARN_RETRY_MS, TAKEOVER_RETRY_MS, WINDOW_BYTES_MAX
 from distribution_manager.core.shard.follower_progress import CopyProgress, Follower, FollowerState
 from shadowq.protocol.commands import ShardKey
-from shadowq.protocol.limits import MIB
+from shadowq.protocol.limits import KIB, MIB
 from shadowq.protocol.node_messages import Append, Appended, Fence, Fenced, Gap, Learn, Position, Token
 
 AWAY_WINDOW_BYTES_MAX = 2 * MIB
@@ -36,8 +35,10 @@ LEARNING_WINDOW_BYTES_MAX = 8 * MIB
 KEPT_WINDOWS_BYTES_MAX = 192 * MIB
 """The windows of all shards with a follower that lags, for whatever reason. Each takes half of what the others leave,
 at most, so busy shards end with equal shares, and there is room for another."""
-QUIET_ENTRIES_MAX = 32
-"""A shard whose follower lacks no more than this, and few bytes, may overdraw the link's credit."""
+QUIET_ENTRIES_MAX, QUIET_BYTES_MAX = 32, 32 * KIB
+"""A shard whose follower lacks no more than this may overdraw the link's credit."""
+LAG_MS = 1_000
+"""A node lags if it has not been sent a committed entry of this age, or copies. Floods then leave it room."""
 
 assert AWAY_WINDOWS_BYTES_MAX + 2 * WINDOW_BYTES_MAX <= KEPT_WINDOWS_BYTES_MAX
 
@@ -51,6 +52,8 @@ _MATCHED = attrgetter("matched")
 class WindowEntry(msgspec.Struct, frozen=True, gc=False):
     position: Position
     data: bytes
+    made_ms: int = 0
+    """On the monotonic clock; 0 for an entry of an earlier owner."""
 
 
 class _Ballot(msgspec.Struct, frozen=True, gc=False):
@@ -109,7 +112,7 @@ class Replication:
     def append(self, data: bytes) -> int:
         """Adds the next entry. Returns its sequence number."""
         self.last = Position(self.token.epoch, self.last.seq + 1, self.token.attempt)
-        self.window.append(WindowEntry(self.last, data))
+        self.window.append(WindowEntry(self.last, data, self._env.now.monotonic_ms))
         self.window_bytes += len(data)
         return self.last.seq
 
@@ -253,10 +256,9 @@ class Replication:
         last_source, matched_then = follower.source
         useless = last_source if matched_then == follower.matched else ""
         env = self._env
-        self._note_lag(follower, follower.next_seq - 1)
         progress = follower.next_seq - 1, self.commit_seq, env.now.monotonic_ms
         copy = follower.copy = follower.copy or CopyProgress(*progress)
-        switches = copy.keeps_losing(*progress) and not (copy.is_direct or env.lacks_bandwidth)
+        switches = copy.keeps_losing(*progress) and not copy.is_direct
         copy.is_direct |= switches
 
         def rank(other: Follower) -> tuple[bool, bool, int, float]:
@@ -273,10 +275,7 @@ class Replication:
         if address and source is not None:
             self.send_commit(source.node)  # a node gives other nodes only entries that it knows to be committed
             self._env.send(follower.node, Learn(self.shard, self.token, address, switches))
-
-    def _note_lag(self, follower: Follower, held_seq: int) -> None:
-        progress = Progress(held_seq, self.commit_seq, self.entry_bytes)
-        follower.credit.lag.note(self.shard, progress, self._env.now.monotonic_ms)
+            follower.credit.lags_until_ms = self._env.now.monotonic_ms + LEARN_RETRY_MS + LAG_MS
 
     def _can_be_source(self, follower: Follower) -> bool:
         return follower.state in _SENT_TO and follower.matched >= self.base.seq
@@ -389,26 +388,29 @@ class Replication:
             self._copy_from_another(follower)
             self._env.flush_soon(self.shard)  # it sets the alarm at which that is repeated
             return False
-        if (self.commit_seq - follower.matched) * self.window_bytes >= credit.behind_bytes * len(self.window):
-            credit.behind_until_ms = self._env.now.monotonic_ms + BEHIND_KEPT_MS
-            self._note_lag(follower, follower.matched)
+        now_ms = self._env.now.monotonic_ms
+        if follower.next_seq <= self.commit_seq and now_ms - self._entry(follower.next_seq).made_ms >= LAG_MS:
+            credit.lags_until_ms = now_ms + LAG_MS
         if not (credit.is_left or (credit.may_be_overdrawn and self._lacks_little(follower))):
             credit.waiting[self.shard] = None
             return False
         entries = self._entries_from(follower.next_seq)
         self._send(follower, self._append_after(previous, entries))
         follower.next_seq += len(entries)
-        follower.asked_ms = self._env.now.monotonic_ms
+        follower.asked_ms = now_ms
         credit.sent_bytes += sum(map(len, entries))
         if credit.ping_is_due:
             self._env.ping(follower.node)
         return follower.state is _STREAMING and follower.next_seq <= self.last.seq
 
+    def _entry(self, seq: int) -> WindowEntry:
+        return self.window[seq - self.base.seq - 1]
+
     def _lacks_little(self, follower: Follower) -> bool:
         count = self.last.seq - follower.matched
         if count > min(QUIET_ENTRIES_MAX, len(self.window)):
             return False
-        return sum(len(self.window[place].data) for place in range(-count, 0)) <= follower.credit.quiet_bytes
+        return sum(len(self.window[place].data) for place in range(-count, 0)) <= QUIET_BYTES_MAX
 
     def _entries_from(self, seq: int) -> list[bytes]:
         count = self.last.seq - seq + 1

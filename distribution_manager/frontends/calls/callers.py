@@ -25,7 +25,7 @@ from distribution_manager.access.key_cache import AccessKey, KeyRing
 from distribution_manager.access.principals import INTERNAL, Principal
 from distribution_manager.core.cluster.manager_messages import Origin
 from distribution_manager.core.cluster.records import QueueMetadata
-from distribution_manager.core.overload.cpu_scheduler import ENTRY_COST, SLOW_CALL_COST, Ticket
+from distribution_manager.core.overload.cpu_scheduler import ENTRY_COST, SLOW_CALL_COST
 from distribution_manager.driver import ORIGIN
 from distribution_manager.frontends.calls.errors import CallError, Code, call_error
 from distribution_manager.frontends.trace_parents import TraceParent
@@ -166,9 +166,8 @@ class Call:
         if driver.core.cpu_scheduler.begins_now(cost):
             return
         turn: Later[Bottleneck | None] = Later()
-        ticket = Ticket(turn.settle, size_bytes)
-        turn.on_cancel = partial(driver.core.cpu_scheduler.withdraw, ticket)
-        driver.enqueue(ticket, (self._caller.principal.access_key_id, self._opened, priority), cost, lambda: is_new)
+        flow = self._caller.principal.access_key_id, self._opened, priority
+        turn.on_cancel = partial(driver.withdraw, driver.enqueue(turn.settle, flow, cost, size_bytes))
         if (refusal := await turn) is not None:
             raise OverloadedError(refusal, is_new)
         await self.queue(self._opened)
@@ -193,6 +192,6 @@ class Call:
         if gate.meter is None or principal is INTERNAL:
             return
         if record.counted_code == OVERLOADED:
-            gate.meter.count_refused(self._opened, 1)
+            gate.meter.count_refused(self._opened)
         else:
             gate.meter.count(self._opened, principal, self.used, record.seconds)

@@ -21,8 +21,7 @@ from typing import NamedTuple, Protocol, cast
 from distribution_manager.frontends.http.application import Application, Cancellable, ConnectionBounds
 from distribution_manager.frontends.http.byte_budget import SMALL_BYTES_MAX, ByteBudget
 from distribution_manager.frontends.http.head_shapes import HeadShape
-from distribution_manager.frontends.http.messages import Connection, Headers, HttpRequest, HttpResponse, Problem
-from distribution_manager.frontends.http.parking import READ_BYTES_MAX, Parked, Parking
+from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem
 from distribution_manager.frontends.http.request_parser import HEAD_BYTES_MAX, BadRequestError, RequestReader
 from shadowq.net.hang_ups import has_hung_up
 
@@ -47,10 +46,6 @@ client could lose the answer: closing a socket with unread data resets the conne
 READY_PATH = "/readyz"
 """For clients that know no other port of the server. With a query, it is the path of a queue of that name."""
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
-_SCREENED = HttpRequest("POST", "/", Headers())
-
-Screen = Callable[["HttpConnection", HeadShape, bytes], bool]
-"""Sees data before it is parsed. It may take exactly one request, and calls ``park``, or later ``answer_screened``."""
 
 _log = logging.getLogger(__name__)
 
@@ -77,17 +72,6 @@ class _LargeAnswer:
     last: bool = False
 
 
-@dataclass(eq=False, slots=True)
-class PausedConnection(Parked):
-    """An open connection, while it is parked."""
-
-    connection: HttpConnection
-
-    def close(self) -> None:
-        self.descriptor = -1
-        self.connection.cut_off()
-
-
 class Server(Protocol):
     """What connections share: see server.py."""
 
@@ -96,21 +80,15 @@ class Server(Protocol):
     loop: asyncio.AbstractEventLoop
     unchecked: ByteBudget
     unread: ByteBudget
-    parking: Parking
     behind_tls_proxy: bool
     ending: bool
     turns_away: bool
     shape: HeadShape | None
 
-    @property
-    def screen(self) -> Screen: ...
-    @property
-    def hurries(self) -> Callable[[], bool]: ...
     def keeps_open(self, status: int) -> bool: ...
     def admit(self, connection: HttpConnection) -> bool: ...
     def forget(self, connection: HttpConnection) -> None: ...
     def begin_soon(self, connection: HttpConnection, request: HttpRequest) -> None: ...
-    def begin_all(self) -> None: ...
     def may_parse(self, connection: HttpConnection, size: int) -> bool: ...
     def readiness(self, request: HttpRequest) -> HttpResponse: ...
     def lines(self, version: str, *, stays: bool) -> str: ...
@@ -119,16 +97,13 @@ class Server(Protocol):
 class HttpConnection(asyncio.Protocol):
     """``transport``: None before the connection is made and after it is lost."""
 
-    def __init__(self, server: Server, early_data: bytes = b"", unopened: Connection | None = None) -> None:
-        """``early_data``: read while it was ``unopened``. If that has had its turn, it is one request."""
+    def __init__(self, server: Server) -> None:
         self.transport: asyncio.Transport | None = None
-        self.caller, self.waited_s = (None, None) if unopened is None else (unopened.caller, unopened.waited_s)
-        self._unopened = unopened
-        self._parked: Parked | None = None
+        self.caller: str | None = None
         self._server = server
         self._loop = server.loop
         self._reader = RequestReader(server.application.body_bytes_max, server.shape)
-        self._unread = memoryview(early_data)
+        self._unread = memoryview(b"")
         """Received, but not parsed yet."""
         self._exchanges: deque[_Exchange] = deque()
         self._running: HttpRequest | None = None
@@ -146,7 +121,7 @@ class HttpConnection(asyncio.Protocol):
         """Writing is paused while there is one."""
         self._ending = False
         """The last answer is written. What still arrives is dropped."""
-        self._last_status = 0 if self.caller is None else 200
+        self._last_status = 0
         self._refusals_unread = 0
         """Bytes of refusals that the client does not read."""
         self._held = 0
@@ -162,10 +137,6 @@ class HttpConnection(asyncio.Protocol):
     @property
     def closed(self) -> bool:
         return self.transport is None
-
-    @property
-    def identity(self) -> Connection:
-        return self._unopened or self
 
     def has_hung_up(self) -> bool:
         return has_hung_up(self.transport)
@@ -187,19 +158,10 @@ class HttpConnection(asyncio.Protocol):
         self.remote = peer[0] if isinstance(peer, tuple) else ""
         self._secure = transport.get_extra_info("sslcontext") is not None
         transport.set_write_buffer_limits(UNCOUNTED_BYTES_MAX)
-        bounds = self._server.bounds
-        self._due_in(bounds.idle_seconds if self._last_status else bounds.first_head_seconds)
-        if self.waited_s is not None:
-            data, self._unread = bytes(self._unread), memoryview(b"")
-            self.data_received(data)
-        elif self._unread:
-            self._loop.call_soon(self.parse_on)  # reading cannot be paused yet
+        self._due_in(self._server.bounds.first_head_seconds)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._server.forget(self)
-        if (parked := self._parked) is not None:
-            self._server.parking.release(parked)
-            self._parked, parked.descriptor = None, -1
         self.transport = None
         self._ending = True
         self._exchanges.clear()
@@ -218,17 +180,12 @@ class HttpConnection(asyncio.Protocol):
             return
         if self._secure and len(data) > PIECE_BYTES_MAX:
             self._most_at_a_time = max(self._most_at_a_time, len(data))
-        shape, is_idle = self._reader.shape_for(data), self._running is None and not self._exchanges
+        shape = self._reader.shape_for(data)
         if self._unread:  # reading is paused, but TLS may still deliver data
             self._unread = memoryview(bytes(self._unread) + data)
-        elif shape is not None and is_idle and not self._writing_paused and self._server.screen(self, shape, data):
-            self._running = _SCREENED if self._parked is None else None
-            return
         elif shape is not None and (request := shape.read(data)) is not None:
             self._add(request)
             if request is self._running:
-                if self._server.hurries():
-                    self._server.begin_all()
                 return
         elif len(data) > PIECE_BYTES_MAX:
             self._unread = memoryview(data)
@@ -244,8 +201,6 @@ class HttpConnection(asyncio.Protocol):
             or len(data) > PIECE_BYTES_MAX
         ):
             self._report()
-        if self._server.hurries():
-            self._server.begin_all()
 
     def pause_writing(self) -> None:
         self._writing_paused = True
@@ -276,36 +231,10 @@ class HttpConnection(asyncio.Protocol):
             self._end()
 
     def close_if_idle(self) -> None:
-        """A new connection stays: its first request is on its way, and clients do not expect it to be closed.
-
-        So does a parked one, whose request may be unread.
-        """
+        """A new connection stays: its first request is on its way, and clients do not expect it to be closed."""
         busy = self._running is not None or self._exchanges or self._unread or self._reader.bytes_held
-        if self._last_status and not (busy or self._ending or self._parked):
+        if self._last_status and not (busy or self._ending):
             self._end()
-
-    def park(self, data: bytes) -> bool:
-        """For a ``Screen``: leaves this request and the next ones to parking.py. False: that is not possible."""
-        transport, parking = self.transport, self._server.parking
-        if self._secure or parking.on_requests is None or len(data) > READ_BYTES_MAX:
-            return False
-        if transport is None or self.reading_paused or transport.get_write_buffer_size():
-            return False
-        self.reading_paused, self._server.shape = True, self._reader.shape
-        transport.pause_reading()
-        descriptor = transport.get_extra_info("socket").fileno()
-        self._parked = PausedConnection(self, descriptor=descriptor, remote=self.remote, caller=self.caller, data=data)
-        parking.add(self._parked)
-        return True
-
-    def unpark(self) -> None:
-        parked, self._parked = self._parked, None
-        if parked is None:
-            return
-        self._server.parking.release(parked)
-        self._due_in(self._server.bounds.idle_seconds)
-        self.data_received(parked.data)  # while reading is paused, so that it is not parked again
-        self._go_on()
 
     # --- reading ---------------------------------------------------------------------------------------------------
 
@@ -487,9 +416,6 @@ class HttpConnection(asyncio.Protocol):
         except Exception:
             _log.exception("a request could not begin")
             self.cut_off()
-
-    def answer_screened(self, response: HttpResponse) -> None:
-        self._respond(_SCREENED, response)
 
     def _respond(self, request: HttpRequest, outcome: HttpResponse | BaseException) -> None:
         """The application may be answering many clients: no error here may reach it."""

@@ -9,7 +9,6 @@ Content-Length, on a connection that stays open, have a shape.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
 
 from distribution_manager.frontends.http.messages import HOST_CHARACTERS_MAX, Headers, HttpRequest
 
@@ -30,19 +29,12 @@ ANY_VALUE = "[!-~][ -~]*+(?<! )"
 
 class HeadShape:
     def __init__(self, spellings: tuple[bytes, ...]) -> None:
-        self._spellings = [re.escape(spelling.decode("latin-1")) for spelling in spellings]
         self.names = [spelling.decode("latin-1").lower() for spelling in spellings]
-        head = self._pattern([f"({_VALUES.get(name, ANY_VALUE)})\r" for name in self.names])
-        self._match = re.compile(head, re.ASCII).match
-
-    def _pattern(self, values: list[str]) -> str:
-        fields = "".join(f"{name}: {value}\n" for name, value in zip(self._spellings, values, strict=True))
-        return rf"POST (/[\w./-]*+) HTTP/1\.1\r\n{fields}\r\n"
-
-    def loose_pattern(self, values: Mapping[str, str]) -> str:
-        """For requests that will not be executed. It finds the same end of the head, but checks only these values."""
-        values = {"connection": _VALUES["connection"], **values}
-        return self._pattern([f"(?>{values.get(name, '.*')}\r)" for name in self.names])
+        fields = "".join(
+            f"{re.escape(spelling.decode('latin-1'))}: ({_VALUES.get(name, ANY_VALUE)})\r\n"
+            for spelling, name in zip(spellings, self.names, strict=True)
+        )
+        self._match = re.compile(rf"POST (/[\w./-]*+) HTTP/1\.1\r\n{fields}\r\n", re.ASCII).match
 
     def read(self, data: bytes) -> HttpRequest | None:
         """None unless the data is exactly one request of this shape."""

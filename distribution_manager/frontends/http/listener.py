@@ -17,9 +17,6 @@ from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from distribution_manager.frontends.http.application import Cancellable
-from distribution_manager.frontends.http.messages import HttpRequest
-from distribution_manager.frontends.http.parking import Parked
 from shadowq.net.hang_ups import peer_has_closed
 from shadowq.protocol.addresses import Address
 
@@ -39,40 +36,18 @@ class _Listening(socket.socket):
 
 
 @dataclass(eq=False, slots=True)
-class NewConnection(Parked):
-    """Accepted, but not *opened*: it has no transport or protocol yet. Those take far more CPU time.
-
-    The fields with defaults are for parked_calls.py.
-    """
+class NewConnection:
+    """Accepted, but not *opened*: it has no transport or protocol yet, and its TLS handshake has not begun."""
 
     listener: Listener
     socket: socket.socket
-    is_secure: bool
-    stays_parked: bool = False
-    waited_s: float | None = None
-    running: HttpRequest | None = None
-    work: Cancellable | None = None
+    remote: str
 
-    @property
-    def closed(self) -> bool:
-        return self.socket.fileno() < 0
-
-    @property
-    def identity(self) -> NewConnection:
-        return self
-
-    def has_hung_up(self) -> bool:
-        return self.descriptor < 0 or peer_has_closed(self.descriptor)
-
-    def open(self, protocol: Callable[[], asyncio.Protocol]) -> None:
-        self.listener.open(self, protocol)
+    def open(self) -> None:
+        self.listener.open(self)
 
     def close(self) -> None:
-        if self.descriptor >= 0:
-            self.listener.drop(self)
-        work, self.work, self.running = self.work, None, None
-        if work is not None:
-            work.cancel()
+        self.listener.drop(self)
 
 
 class Listener:
@@ -90,8 +65,8 @@ class Listener:
         free: Callable[[], float] = lambda: math.inf,
     ) -> None:
         self.sockets: list[socket.socket] = []
-        self.on_accepted: Callable[[list[NewConnection]], None] = self._open_all
-        """It must open or close each, sooner or later."""
+        self.on_hello: Callable[[NewConnection], None] = self.open
+        """It gets each TLS connection whose handshake can begin, and must open or close it, sooner or later."""
         self.unopened: set[NewConnection] = set()
         self._loop = asyncio.get_running_loop()
         self._accept = accept
@@ -101,7 +76,6 @@ class Listener:
         self._free = free
         self._handshakes: OrderedDict[socket.socket, NewConnection] = OrderedDict()
         self._silent: dict[NewConnection, asyncio.TimerHandle] = {}
-        self._greeted: list[NewConnection] = []
         self._failing = False
 
     async def bind(self, address: Address, *, shared: bool) -> None:
@@ -134,12 +108,12 @@ class Listener:
     def _accept_all(self, listening: socket.socket) -> None:
         """Without room it takes one, which the server closes, or for which a handshake gives way."""
         accepted: list[NewConnection] = []
-        room, is_secure = self._free() - len(self._opening), self._tls is not None
+        room = self._free() - len(self._opening)
         try:
             for _ in range(int(max(1, min(room, ACCEPTS_PER_ROUND_MAX)))):
                 one, address = listening.accept()
                 one.setblocking(False)
-                accepted.append(NewConnection(self, one, is_secure, descriptor=one.fileno(), remote=address[0]))
+                accepted.append(NewConnection(self, one, address[0]))
                 self._failing = False
         except (BlockingIOError, ConnectionAbortedError):
             pass
@@ -150,47 +124,41 @@ class Listener:
             self._loop.remove_reader(listening.fileno())
             self._loop.call_later(PAUSE_AFTER_ERROR_S, self._watch, listening)
         self.unopened.update(accepted)
-        if not is_secure:
-            (self.on_accepted if accepted and room > 0 else self._open_all)(accepted)
-            return
         for connection in accepted:
+            if self._tls is None:
+                self._begin_opening(connection)
+                continue
             self._handshakes[connection.socket] = connection
             self._silent[connection] = self._loop.call_later(self._handshake_s or 0, connection.close)
-            self._loop.add_reader(connection.descriptor, self._hello_came, connection)
+            self._loop.add_reader(connection.socket.fileno(), self._hello_came, connection)
             if room <= 0:
                 self._end_oldest_handshake()
 
     def _hello_came(self, connection: NewConnection) -> None:
         """If TLS connections were opened earlier, thousands of handshakes could fall into one round."""
         self._stop_waiting(connection)
-        if not self._greeted:
-            self._loop.call_soon(self._pass_on_greeted)
-        self._greeted.append(connection)
-
-    def _pass_on_greeted(self) -> None:
-        greeted, self._greeted = [one for one in self._greeted if one in self.unopened], []
-        if greeted:
-            self.on_accepted(greeted)
+        self.on_hello(connection)
 
     def _stop_waiting(self, connection: NewConnection) -> None:
         if (timer := self._silent.pop(connection, None)) is not None:
             timer.cancel()
-            self._loop.remove_reader(connection.descriptor)
+            self._loop.remove_reader(connection.socket.fileno())
 
-    def _open_all(self, accepted: list[NewConnection]) -> None:
-        for connection in accepted:
-            connection.open(self._accept)
+    def open(self, connection: NewConnection) -> None:
+        """No handshake is spent on a client that has given up, or on a connection that has had to give way."""
+        if connection in self.unopened and not peer_has_closed(connection.socket.fileno()):
+            self._begin_opening(connection)
+        else:
+            connection.close()
 
-    def open(self, connection: NewConnection, protocol: Callable[[], asyncio.Protocol]) -> None:
+    def _begin_opening(self, connection: NewConnection) -> None:
         self.unopened.remove(connection)
-        connection.descriptor, connection.data = -1, b""
-        self._opening[connection.socket] = self._loop.create_task(self._open(connection.socket, protocol))
+        self._opening[connection.socket] = self._loop.create_task(self._open(connection.socket))
 
     def drop(self, connection: NewConnection) -> None:
         self._stop_waiting(connection)
         self.unopened.discard(connection)
         self._handshakes.pop(connection.socket, None)
-        connection.descriptor, connection.data = -1, b""
         connection.socket.close()
 
     def _end_oldest_handshake(self) -> None:
@@ -202,10 +170,10 @@ class Listener:
             with contextlib.suppress(OSError):
                 oldest.shutdown(socket.SHUT_RDWR)
 
-    async def _open(self, connection: socket.socket, protocol: Callable[[], asyncio.Protocol]) -> None:
+    async def _open(self, connection: socket.socket) -> None:
         try:
             await self._loop.connect_accepted_socket(
-                protocol, connection, ssl=self._tls, ssl_handshake_timeout=self._handshake_s
+                self._accept, connection, ssl=self._tls, ssl_handshake_timeout=self._handshake_s
             )
         except OSError:  # the client has gone, or its handshake has failed
             pass

@@ -76,12 +76,6 @@ class Problem(NamedTuple):
 class Connection(Protocol):
     caller: str | None
     """Whom the application has last authenticated on it. None: a stranger's connection."""
-    waited_s: float | None
-    """How long its next request has waited for the application, unparsed. None: it has not had its turn."""
-
-    @property
-    def identity(self) -> Connection:
-        """The same before and after the connection is opened."""
 
     @property
     def closed(self) -> bool: ...

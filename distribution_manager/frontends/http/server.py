@@ -16,10 +16,10 @@ from http import HTTPStatus
 
 from distribution_manager.frontends.http.application import Application, ConnectionBounds
 from distribution_manager.frontends.http.byte_budget import ByteBudget
-from distribution_manager.frontends.http.client_connection import REFUSALS_FROM, HttpConnection, Screen
+from distribution_manager.frontends.http.client_connection import REFUSALS_FROM, HttpConnection
 from distribution_manager.frontends.http.head_shapes import HeadShape
+from distribution_manager.frontends.http.listener import NewConnection
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse
-from distribution_manager.frontends.http.parking import Parked, Parking
 from shadowq.client.failover import PROBE_PADDING_HEADER, probe_padding
 from shadowq.protocol.limits import MIB
 
@@ -36,7 +36,6 @@ class HttpServer:
     """A protocol factory, for ``loop.create_server``. Needs a running loop.
 
     ``not_ready``: why clients should use another server, or "". It is the answer to READY_PATH.
-    ``hurries``: whether the loop's rounds are full of work that a request may overtake.
     """
 
     application: Application
@@ -44,16 +43,12 @@ class HttpServer:
     _: KW_ONLY
     behind_tls_proxy: bool = False
     not_ready: Callable[[], str] = lambda: ""
-    screen: Screen = lambda connection, shape, data: False
-    hurries: Callable[[], bool] = lambda: False
 
     def __post_init__(self) -> None:
         self.loop = asyncio.get_running_loop()
         self.connections: set[HttpConnection] = set()
-        self.unopened: Collection[Parked] = ()
+        self.unopened: Collection[NewConnection] = ()
         """The listener's connections that are not opened yet. They count against the limit."""
-        bounds = self.bounds
-        self.parking = Parking(bounds.first_head_seconds, bounds.idle_seconds, bounds.unchecked_bytes_max // 2)
         self.refused = 0
         """Connections closed at once because there were too many."""
         self.unchecked = ByteBudget(self.bounds.unchecked_bytes_max)
@@ -109,9 +104,6 @@ class HttpServer:
 
     def _begin_scheduled(self) -> None:
         self._begins_soon = False
-        self.begin_all()
-
-    def begin_all(self) -> None:
         waiting, self._waiting = self._waiting, []
         for connection, request in waiting:
             connection.begin(request)
@@ -154,17 +146,13 @@ class HttpServer:
         The caller must have closed the listening socket.
         """
         self.ending = True
-        self.parking.drain()
-        for new in [one for one in self.unopened if not one.is_held]:
+        for new in list(self.unopened):
             new.close()
         for connection in list(self.connections):
             connection.close_when_idle()
         deadline_s = self.loop.time() + seconds_max
         while self.count_connections() and self.loop.time() < deadline_s:  # noqa: ASYNC110
             await asyncio.sleep(SHUTDOWN_POLL_S)
-        self.parking.close()
-        for new in list(self.unopened):
-            new.close()
         for connection in list(self.connections):
             connection.cut_off()
 

@@ -40,18 +40,19 @@ class SignatureAuthenticator:
     now_s: Callable[[], float] = time.time
     monotonic_s: Callable[[], float] = time.monotonic
 
-    def check_head(self, request: HttpRequest) -> None:
+    def check_head(self, request: HttpRequest) -> Principal:
         """Before the body has come: refuses requests that would be refused whatever the body is.
 
+        Returns whom the request claims to be from, which is not verified.
         Raises SqsError; UnauthenticatedError; UnreadableValueError where the access key cannot be read.
         """
-        self._identify(request, STS if is_signed_for_sts(request) else SERVICE)
+        return self._identify(request, STS if is_signed_for_sts(request) else SERVICE)[1].principal
 
     def authenticate(self, request: HttpRequest, service: str = SERVICE) -> Principal:
         """Raises SqsError; UnauthenticatedError; ThrottledError; UnreadableValueError."""
         claim, key = self._identify(request, service)
         check(claim, key.signing_keys, request)
-        key.count_request(None if request.connection is None else request.connection.identity, self.monotonic_s())
+        key.count_request(request.connection, self.monotonic_s())
         return key.principal
 
     def _identify(self, request: HttpRequest, service: str) -> tuple[Claim, AccessKey | SessionKey]:

@@ -15,6 +15,7 @@ from distribution_manager.access.principals import Principal
 from distribution_manager.access.rate_limits import ThrottledError
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.overload.cpu_scheduler import Ticket
+from distribution_manager.frontends.http.application import Cancellable
 from distribution_manager.frontends.http.messages import HttpRequest, Respond
 from distribution_manager.frontends.sqs import errors
 from distribution_manager.frontends.sqs.config import SqsConfig
@@ -129,7 +130,7 @@ class Call(msgspec.Struct, eq=False):
     """What the request adds to the usage. Operations on messages add theirs."""
     body_bytes: int = 0
     ticket: Ticket | None = None
-    """Set while the call waits for the event loop: see admission.py."""
+    """Set while the call waits for the event loop: see call_costs.py."""
     queue_name: str = ""
     """The queue that the request is for, once it is known that it exists and that the principal may do this."""
     named_queue: str = ""
@@ -137,7 +138,7 @@ class Call(msgspec.Struct, eq=False):
     received: Sequence[Message] = ()
     trace_header: str = ""
     """If the request is traced: the AWSTraceHeader for its messages that have none."""
-    work_alone: Later[None] | None = None
+    work_alone: Cancellable | None = None
     """Set if the call has waited, and then has gone alone."""
     bundle: SharedWork | None = None
     """Set if the call has been in a bundle that can be cancelled."""
@@ -163,14 +164,12 @@ class Call(msgspec.Struct, eq=False):
 
     def cancel(self) -> None:
         """The client has hung up. A bundle goes on for its other clients."""
-        if self.record.unix_s:  # it was waiting for a delayed refusal
-            return
         if self.work_alone is not None:
             self.work_alone.cancel()
             return
         self.log_hang_up()
         if self.ticket is not None:
-            self.queues.driver.core.cpu_scheduler.withdraw(self.ticket)
+            self.queues.driver.withdraw(self.ticket)
             self.ticket = None
         if self.bundle is not None:
             self.bundle.leave()

@@ -18,18 +18,18 @@ from urllib.parse import unquote
 
 from distribution_manager.access.principals import Principal
 from distribution_manager.core.cluster.manager_messages import Origin, request_id_of
-from distribution_manager.core.overload.cpu_scheduler import CALL_COST, Ticket
-from distribution_manager.core.overload.fair_queue import RECEIVES, FlowId
+from distribution_manager.core.overload.admission import unverified
+from distribution_manager.core.overload.cpu_scheduler import CALL_COST
+from distribution_manager.core.overload.fair_queue import SENDS, FlowId
 from distribution_manager.driver import ORIGIN
 from distribution_manager.frontends.http.application import Cancellable, respond_after
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem, Respond
 from distribution_manager.frontends.sqs import errors, json_codec, models, query_codec
-from distribution_manager.frontends.sqs.admission import cost_of, flow_of, peeked_flow
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator, condition_keys
 from distribution_manager.frontends.sqs.call import Call, Shared
+from distribution_manager.frontends.sqs.call_costs import LARGE_BODY_BYTES, cost_of, flow_of, peek_at_send
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.decompression import Inflater
-from distribution_manager.frontends.sqs.early_refusals import EarlyRefusals
 from distribution_manager.frontends.sqs.errors import SqsError
 from distribution_manager.frontends.sqs.operation_table import OPERATIONS, ApiOperation
 from distribution_manager.frontends.sqs.request_bundling import Bundles, Bundling, Outcome
@@ -96,7 +96,6 @@ class SqsEndpoint:
         self._inflater = Inflater(config.body_bytes_max)
         self._requests = itertools.count(1)
         self._responses = Responses(queues.driver, observe, request_log, traced, meter)
-        self.refusals = EarlyRefusals(queues, self._responses, self._request_prefix, self._requests)
         self._bundles = Bundles(queues.driver, self._request_prefix, self.run_alone, self._responses.answer_bundle)
 
     def handle(self, request: HttpRequest) -> Later[HttpResponse]:
@@ -108,11 +107,27 @@ class SqsEndpoint:
         return response
 
     def begin(self, request: HttpRequest, respond: Respond) -> Cancellable | None:
-        began_s, number, query = time.perf_counter(), next(self._requests), not json_codec.is_json(request)
-        record, is_open = self._new_record(number, request, request.remote), self._scheduler.is_open()
-        connection, has_turn = request.connection, False
-        if connection is not None and connection.waited_s is not None:
-            began_s, connection.waited_s, has_turn = began_s - connection.waited_s, None, True
+        began_s, number = time.perf_counter(), next(self._requests)
+        record = self._new_record(number, request, request.remote)
+        may_wait_unread = len(request.body) >= LARGE_BODY_BYTES and not self._scheduler.is_open()
+        if may_wait_unread and (call := self._unread_send(request, respond, record, number, began_s)):
+            flow = call.principal.access_key_id, call.named_queue, SENDS
+            if flow[0] and flow[0] != (request.connection and request.connection.caller):
+                flow = unverified(flow)
+            return self._wait(call, flow, CALL_COST + call.body_bytes)
+        return self._begin(request, respond, record, number, began_s)
+
+    def _begin(
+        self,
+        request: HttpRequest,
+        respond: Respond,
+        record: RequestRecord,
+        number: int,
+        began_s: float,
+        *,
+        has_turn: bool = False,
+    ) -> Cancellable | None:
+        query = not json_codec.is_json(request)
         if query and is_signed_for_sts(request):
             respond(request, self._identify_caller(request, record, began_s))
             return None
@@ -123,12 +138,10 @@ class SqsEndpoint:
                 return respond_after(self._assume_role(self._sts, request, record), request, respond)
             principal, conditions = self._authenticate(request)
             record.key = principal.access_key_id
-            if connection is not None:
-                connection.caller = record.key
-            flow = None if query or is_open or has_turn else peeked_flow(request, record.key)
+            if request.connection is not None:
+                request.connection.caller = record.key
             body = self._inflater.body_of(request)
-            waits_undecoded = flow is not None and flow[2] != RECEIVES  # a receive's cost is in its parameters
-            operation, asked = self._decode(request, body, record, query=query, name_only=waits_undecoded)
+            operation, asked = self._decode(request, body, record, query=query)
             call = Call(
                 self._shared,
                 self._queues,
@@ -150,43 +163,55 @@ class SqsEndpoint:
             self._end_without_call(record, time.perf_counter() - began_s)
             respond(request, response)
             return None
-        if has_turn:
-            return self._run(call, _prepare(call, operation)) or call
-        bundling, is_plain = operation.bundling, call.body_bytes <= KEPT_BODY_BYTES and self._traced is None
-        if is_open and is_plain and bundling is not None and bundling.suits(asked):  # most calls: the same, inlined
-            self._scheduler.left -= CALL_COST + call.body_bytes
-            self._bundles.add(bundling, call)
-            return call
-        return self._admit(call, operation, flow)
-
-    def _admit(self, call: Call, operation: ApiOperation, flow: FlowId | None) -> Cancellable | None:
-        """The call begins, waits for its turn, or is refused."""
-        bundling = None if call.asked is None else _prepare(call, operation)
+        bundling = _prepare(call, operation)
         cost = cost_of(call) if bundling is None else CALL_COST + call.body_bytes
-        if self._scheduler.begins_now(cost):
+        if has_turn or self._scheduler.begins_now(cost):
             return self._run(call, bundling) or call
-        flow = flow or flow_of(call)
-        call.named_queue = flow[1]
-        call.ticket = Ticket(partial(self._after_wait, call), call.body_bytes)
-        is_new = partial(self._queues.refused_attempts.is_new, call.request.headers, call.principal.access_key_id)
-        self._queues.driver.enqueue(call.ticket, flow, cost, is_new)
-        return None if call.record.unix_s else call
+        return self._wait(call, flow_of(call), cost, bundling)
 
-    def _after_wait(self, call: Call, refusal: Bottleneck | None) -> None:
-        """Decoding waits for the turn: a call then holds less memory, and is in the CPU's cache when it runs."""
+    def _unread_send(
+        self, request: HttpRequest, respond: Respond, record: RequestRecord, number: int, began_s: float
+    ) -> Call | None:
+        """A call that can only wait, or be refused. Its principal is the one that it claims."""
+        if (named := peek_at_send(request)) is None:
+            return None
+        principal = self._everyone
+        if self._authenticator is not None:
+            try:
+                principal = self._authenticator.check_head(request)
+            except Exception:  # it comes again when the request is authenticated, and is answered then
+                return None
+        record.operation, queue = named
+        return Call(
+            self._shared, self._queues, request, principal, _NO_CONDITIONS, "SendMessage", False, None,
+            number, began_s, record, respond, Counts(1), len(request.body), named_queue=queue,
+        )  # fmt: skip
+
+    def _wait(self, call: Call, flow: FlowId, cost: int, bundling: Bundling | None = None) -> Cancellable | None:
+        call.record.key, call.named_queue, _ = flow
+        ticket = self._queues.driver.enqueue(partial(self._after_wait, call, bundling), flow, cost, call.body_bytes)
+        if call.record.unix_s:  # it was refused at once
+            return None
+        call.ticket = ticket
+        return call
+
+    def _after_wait(self, call: Call, bundling: Bundling | None, refusal: Bottleneck | None) -> None:
         call.ticket = None
         if refusal is not None:
             self._responses.refuse(call, OverloadedError(refusal))
             return
-        operation = OPERATIONS[call.record.operation]
+        if call.asked is None:
+            call.record.key = ""
+            call.work_alone = self._begin(
+                call.request, call.respond, call.record, call.number, call.began_s, has_turn=True
+            )
+            return
         try:
             call.principal = call.principal.latest()
-            if call.asked is None:
-                call.asked = json_codec.decode_request(operation, call.request.body)
         except Exception as error:
             self._responses.fail(call, error)
             return
-        call.work_alone = self._run(call, _prepare(call, operation))
+        call.work_alone = self._run(call, bundling)
 
     def _run(self, call: Call, bundling: Bundling | None) -> Later[None] | None:
         """Returns the work of a call that goes alone."""
@@ -271,8 +296,8 @@ class SqsEndpoint:
         return self._authenticator.authenticate(request, service), condition_keys(request)
 
     def _decode(
-        self, request: HttpRequest, body: bytes, record: RequestRecord, *, query: bool, name_only: bool
-    ) -> tuple[ApiOperation, models.ApiRequest | None]:
+        self, request: HttpRequest, body: bytes, record: RequestRecord, *, query: bool
+    ) -> tuple[ApiOperation, models.ApiRequest]:
         """The record gets the operation's name even if the parameters cannot be read."""
         if query:
             form, path = query_codec.parse_form(request.query, body), unquote(request.path)
@@ -283,7 +308,7 @@ class SqsEndpoint:
         operation = json_codec.decode_operation(request.headers.get("x-amz-target", ""))
         record.operation = operation.name
         _check_size(operation, body)
-        return operation, None if name_only else json_codec.decode_request(operation, body)
+        return operation, json_codec.decode_request(operation, body)
 
     def _new_record(self, number: int, request: HttpRequest | None, client: str) -> RequestRecord:
         record = RequestRecord(request_id_of(self._request_prefix, number), client)

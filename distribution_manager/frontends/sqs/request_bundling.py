@@ -100,9 +100,8 @@ class Bundles:
         if queue is None:
             self._run_alone(calls)
             return
-        bytes_max = min(BUNDLE_BYTES_MAX, self.driver.core.router.flow.bundle_bytes_max(queue.home))
         for some in (calls,) if queue.shards == 1 else self._by_shard(bundling, queue, calls):
-            for bundle in _split(some, min(bundling.calls_max, messages_max(queue)), bytes_max):
+            for bundle in _split(some, min(bundling.calls_max, messages_max(queue))):
                 self._run(bundling, queue, bundle)
 
     def _by_shard(self, bundling: Bundling, queue: QueueMetadata, calls: list[Call]) -> Iterable[list[Call]]:
@@ -150,13 +149,13 @@ class Bundles:
                 call.work_alone = self.begin_alone(call)
 
 
-def _split(calls: list[Call], calls_max: int, bytes_max: float) -> list[list[Call]]:
-    if len(calls) <= calls_max and sum(map(_BODY_BYTES, calls)) <= bytes_max:
+def _split(calls: list[Call], calls_max: int) -> list[list[Call]]:
+    if len(calls) <= calls_max and sum(map(_BODY_BYTES, calls)) <= BUNDLE_BYTES_MAX:
         return [calls]
     bundles, size_bytes = list[list[Call]](), 0
     for call in calls:
         size_bytes += call.body_bytes
-        if not bundles or len(bundles[-1]) == calls_max or size_bytes > bytes_max:
+        if not bundles or len(bundles[-1]) == calls_max or size_bytes > BUNDLE_BYTES_MAX:
             bundles.append([])
             size_bytes = call.body_bytes
         bundles[-1].append(call)

@@ -10,16 +10,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import random
 import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from functools import lru_cache
 from typing import TYPE_CHECKING, Protocol
 
 from distribution_manager.access.rate_limits import ThrottledError
 from distribution_manager.driver import ManagerDriver
-from distribution_manager.frontends.http.messages import Headers, HttpRequest, HttpResponse
+from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse
 from distribution_manager.frontends.sqs import errors, json_codec, models, query_codec, query_json
 from distribution_manager.frontends.sqs.call import Call, sqs_error
 from distribution_manager.frontends.sqs.errors import SqsError
@@ -30,8 +28,6 @@ from distribution_manager.request_log import HUNG_UP, RequestLog, RequestRecord,
 from distribution_manager.usage.counts import Counts
 from distribution_manager.usage.meter import Meter
 from shadowq.admin.checkup import OVERLOADED
-from shadowq.protocol.limits import KIB, MIB
-from shadowq.protocol.saturation import Bottleneck
 
 if TYPE_CHECKING:
     from distribution_manager.frontends.sqs.traced_calls import TracedCalls
@@ -39,8 +35,6 @@ if TYPE_CHECKING:
 Observe = Callable[[str, str, Sequence[float], str], None]
 """Counts requests for metrics. It gets: operation or "", error code or "", the seconds of each, queue or ""."""
 
-LARGE_REQUEST_BYTES = 64 * KIB
-REFUSED_BYTES_PER_S, REFUSAL_DELAY_S_MAX = MIB, 0.8
 RETRY_AFTER_S_MAX = 20
 """Retry-After asks for no more than the longest backoff of AWS's SDKs."""
 _PLAIN_TEXT = "text/plain; charset=utf-8"
@@ -115,35 +109,18 @@ class Responses:
         return succeeded
 
     def refuse(self, call: Call, error: OverloadedError) -> None:
-        """There may be more refusals than successes, so those in JSON share their text."""
         request, record = call.request, call.record
         if call.is_begun_retry:
             call.queues.refused_attempts.withdraw_retry(request.headers, call.principal.access_key_id)
         error = call.queues.refused_attempts.refuse(error, request.headers, call.principal.access_key_id)
-        if call.query:
-            response = error_response(request, error, record)
-        else:
-            like, logged = json_refusal(error.bottleneck, error.is_certain)
-            response = HttpResponse(like.body, {**like.headers, "x-amzn-RequestId": record.request_id}, like.status)
-            record.status, record.code, record.text, record.our_fault = (
-                like.status,
-                logged.code,
-                logged.text,
-                logged.our_fault,
-            )
+        response = error_response(request, error, record)
         call.log()
-        self.count_refused(record.operation, call.queue_name or call.named_queue, [record.seconds])
-        if delay_s := refusal_delay_s(call.body_bytes):
-            request.body = b""
-            asyncio.get_running_loop().call_later(delay_s, call.respond, request, response)
-        else:
-            call.respond(request, response)
-
-    def count_refused(self, operation: str, named_queue: str, seconds: list[float]) -> None:
-        queue = named_queue if named_queue in self.driver.core.directory.queue_ids else ""
-        self.observe(operation, OVERLOADED, seconds, queue)
+        name = call.queue_name or call.named_queue
+        queue = name if name in self.driver.core.directory.queue_ids else ""
+        self.observe(record.operation, OVERLOADED, [record.seconds], queue)
         if self.meter is not None:
-            self.meter.count_refused(queue, len(seconds))
+            self.meter.count_refused(queue)
+        call.respond(request, response)
 
     def fail(self, call: Call, error: Exception | asyncio.CancelledError) -> None:
         """After a hang-up or a bug, the connection gets an exception, and closes."""
@@ -171,13 +148,6 @@ class Responses:
         self.observe(call.record.operation, code, seconds, call.queue_name)
         if self.meter is not None:
             self.meter.count(call.queue_name, call.principal, used, sum(seconds))
-
-
-def refusal_delay_s(request_bytes: int) -> float:
-    """Just to read a large request delays others. So clients that retry at once upload little, and not all together."""
-    if request_bytes < LARGE_REQUEST_BYTES:
-        return 0
-    return min(request_bytes / REFUSED_BYTES_PER_S, REFUSAL_DELAY_S_MAX) * random.uniform(0.5, 1)
 
 
 def _success(call: Call, result: models.ApiResult | None) -> HttpResponse:
@@ -214,15 +184,6 @@ def error_response(request: HttpRequest | None, error: Exception, record: Reques
         wait_s = error.wait_s if isinstance(error, ThrottledError) else 0.0
         more["Retry-After"] = str(max(1, math.ceil(min(wait_s, RETRY_AFTER_S_MAX))))
     return HttpResponse(payload, {"Content-Type": content_type, "x-amzn-RequestId": request_id, **more}, record.status)
-
-
-@lru_cache
-def json_refusal(bottleneck: Bottleneck, is_certain: bool) -> tuple[HttpResponse, RequestRecord]:
-    request, record = (
-        HttpRequest("POST", "/", Headers({"content-type": json_codec.CONTENT_TYPE})),
-        RequestRecord("", ""),
-    )
-    return error_response(request, OverloadedError(bottleneck, is_certain), record), record
 
 
 def _query_answers(request: HttpRequest) -> _QueryAnswers:

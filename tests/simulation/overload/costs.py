@@ -15,8 +15,8 @@ from typing import Any
 import msgspec
 
 from distribution_manager.core.cluster.manager_messages import Forward
-from distribution_manager.core.overload.cpu_scheduler import CALL_COST, Ticket
-from distribution_manager.core.overload.fair_queue import FlowId
+from distribution_manager.core.overload.cpu_scheduler import CALL_COST
+from distribution_manager.core.overload.fair_queue import FlowId, Waiter
 from distribution_manager.links.node_links import in_frames
 from shadow_nodes.core.replica_catch_up import Pull
 from tests.cluster.environment import Action
@@ -104,7 +104,7 @@ class CostlyWorld(World):
         if used_us > slice_us + SLICE_US:
             took_us += used_us - now_us
         self._busy_us[node, "disk"] += took_us
-        self._work(node, node.writing_bytes / self.capacities.node_cpu)  # not for those that it holds back
+        self._work(node, node.writing_bytes / self.capacities.node_cpu)
         node.timer(took_us, written)
 
     def _charging(self, process: Process, received: Callable[..., None]) -> Callable[..., None]:
@@ -133,7 +133,7 @@ class CostlyWorld(World):
         self.loop.later(METER_US, self._meter)
         for manager in self.manager_list:
             manager.core.env.cpu += (self._busy_us[manager] - manager.core.env.cpu * METER_US) / SECOND  # as CpuMeter
-            manager.input_now(manager.core.cpu_scheduler.shed, manager.now().monotonic_ms)
+            manager.input_now(manager.core.cpu_scheduler.refuse_overdue)
         for node in self.node_list:
             node.cpu, node.disk_busy = self._busy_us[node] / METER_US, self._busy_us[node, "disk"] / METER_US
         self._busy_us.clear()
@@ -146,15 +146,16 @@ class CostlyWorld(World):
             on_turn(refusal)
 
         self._work(manager, READING_SHARE * seconds)
-        ticket, now_ms = Ticket(begin, size_bytes), manager.now().monotonic_ms
-        manager.core.cpu_scheduler.enqueue(ticket, flow, CALL_COST + size_bytes, now_ms, lambda: True)
+        ticket = Waiter(begin, flow, CALL_COST + size_bytes, manager.now().monotonic_ms, size_bytes=size_bytes)
+        manager.core.cpu_scheduler.enqueue(ticket)
         if manager not in self._in_round:
             self._in_round.add(manager)
             manager.timer(1, self._next_round, manager)
 
     def _next_round(self, manager: ManagerProcess) -> None:
-        due_ms = manager.core.cpu_scheduler.next_round(manager.now().monotonic_ms)
-        if manager.core.cpu_scheduler.queue.flows:
-            manager.timer(manager.alarm_delay_us(due_ms), self._next_round, manager)
+        scheduler = manager.core.cpu_scheduler
+        scheduler.next_round(manager.now().monotonic_ms)
+        if scheduler.queue.flows:
+            manager.timer(1 if scheduler.wants_round() else MS, self._next_round, manager)
         else:
             self._in_round.remove(manager)

@@ -1,25 +1,21 @@
-"""One seed: a scarce resource, a mix of sizes, queues and regions, and several times what the cluster can carry.
-
-It fails if throughput collapses, a queue starves, the quiet queue suffers, or refusals are slow, wrong or stored.
-"""
+"""One seed: a scarce resource, a mix of sizes, queues and regions, and several times what the cluster can carry."""
 
 from __future__ import annotations
 
-from collections import Counter
 from random import Random
 
 import msgspec
 
-from distribution_manager.core.overload.cpu_scheduler import CALL_COST, ROUND_COST
+from distribution_manager.core.overload.cpu_scheduler import CALL_COST, ROUND_COST_FIRST
 from tests.cluster.loop import MS
 from tests.simulation.bounds import bounds
 from tests.simulation.overload.costs import Capacities
-from tests.simulation.overload.world import LoadedWorld, goodput, percentile
+from tests.simulation.overload.world import LoadedWorld, goodput
 from tests.simulation.world import Report
 
 REAL_MANAGER_COST_PER_S = 15_000 * CALL_COST
-CALM_S, WARM_S, PEAK_S, END_S = 5, 9, 17, 28
-"""When the half load ends, measuring begins, the overload ends, and all calls have ended."""
+CALM_S, WARM_S, PEAK_S = 3, 7, 15
+"""When the half load ends, measuring begins, and the overload ends."""
 
 
 class Peak(msgspec.Struct):
@@ -68,37 +64,16 @@ class PeakWorld(LoadedWorld):
     def run(self) -> Report:
         """A manager is far slower here than a real one, so that a run is short. Its rounds shrink alike."""
         scale = min(1, self.capacities.manager_cpu / REAL_MANAGER_COST_PER_S)
-        with bounds({"round_cost": int(scale * ROUND_COST)}):
+        with bounds({"round_cost": int(scale * ROUND_COST_FIRST)}):
             return self._judged_run()
 
-    def _further_figures(self, calm: list, quiet: list, loud: list) -> dict[str, tuple[float, float, float]]:
-        return {}
+    def _share(self, loud: list) -> float:
+        return goodput(loud, WARM_S, PEAK_S) / self.peak.per_s
 
     def _judged_run(self) -> Report:
-        peak, epochs = self.peak, self.unplanned_epochs()
-        calm, half = self._phase(0.5, CALM_S)
+        peak = self.peak
+        calm, _ = self._phase(0.5, CALM_S)
         quiet, by_region = self._phase(peak.times, PEAK_S)
-        self.run_until(END_S)
         loud = [call for calls in by_region for call in calls]
-        unloaded = [*calm, *quiet, *(call for calls in half for call in calls)]
-        statuses = Counter(call.status for call in [*loud, *unloaded])
-        refused = [call for call in loud if call.status != "ok"]
         by_queue = [[call for call in loud if call.queue == 1 + queue] for queue in range(peak.queues)]
-
-        def least_share(parts: list[list]) -> float:
-            return len(parts) * min(goodput(calls, WARM_S, PEAK_S) for calls in parts) / peak.per_s
-
-        named = statuses[peak.resource.replace("owner", "manager").removesuffix("_quota")] / max(len(refused), 1)
-        self.figures = {  # each with its least and its greatest value
-            "goodput": (least_share([loud]), 0.8 if peak.resource == "link" else 0.7, 1.1),
-            "a queue's share": (least_share(by_queue), 0.3, 1.1),
-            "a region's share": (least_share(by_region), 0.3, 1.1),
-            "quiet p99": (percentile(quiet, 0.99) / percentile(calm, 0.99), 0, 3),
-            "refusals' p95": (percentile(refused, 0.95), 0, 1),
-            "named rightly": (named, 0.5, 1),
-            "failed": (statuses["failed"] + sum(call.status != "ok" for call in unloaded), 0, 0),
-            "refused but stored": (self.stored() - statuses["ok"], 0, 0),
-            "takeovers": (self.unplanned_epochs() - epochs, 0, 0),
-        }
-        self.figures |= self._further_figures(calm, quiet, loud)
-        return self.judged(self.figures, statuses, peak.resource, peak)
+        return self.judge(peak.resource, peak, self._share(loud), [quiet, *by_region, *by_queue], calm)

@@ -14,7 +14,6 @@ from distribution_manager.core.cluster.manager_messages import NO_ORIGIN, Origin
 from distribution_manager.core.manager import CoreConfig
 from distribution_manager.driver import (
     ORIGIN,
-    QUIET_ANSWERS_MAX,
     RETURN_MS_MAX,
     TURN_CALLS_MAX,
     TURN_MS_MAX,
@@ -52,20 +51,6 @@ async def test_all_inputs_of_one_turn_share_a_flush_and_its_frames(
         ("n1", [Ping, Ping]),
         ("n2", [Ping, Ping]),
     ]
-
-
-@pytest.mark.parametrize(
-    ("hurries", "answers", "at_once"), [(True, 1, True), (False, 1, False), (True, QUIET_ANSWERS_MAX + 1, False)]
-)
-async def test_behind_a_backlog_a_few_answers_are_given_as_they_arrive(driver, hurries, answers, at_once):
-    waiting, request = [], Mock(origin=NO_ORIGIN, arrived_ms=0)
-    driver.core.submit = lambda shard, command, answered, **_: waiting.append(answered)
-    driver.core.node_messages = lambda *_: [answered(request, Verdict.DONE, None, None) for answered in waiting]
-    calls = [driver.submit("q/0", None) for _ in range(answers)]
-    driver.core.cpu_scheduler.hurries = hurries
-    driver._node_messages("n1", [])
-    assert {call.waits for call in calls} == {not at_once}
-    await asyncio.gather(*calls)
 
 
 async def test_a_driver_that_fails_reports_it(

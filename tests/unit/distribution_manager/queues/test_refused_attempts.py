@@ -32,7 +32,7 @@ async def test_a_refusal_is_certain_until_a_retry_is_stored(cluster, monkeypatch
 
     def refuse(*_):
         later = Later()
-        later.settle(OverloadedError(cluster.manager.core.shedding.cpu))
+        later.settle(OverloadedError(cluster.manager.core.admission.cpu))
         return later
 
     async def attempt(retry):

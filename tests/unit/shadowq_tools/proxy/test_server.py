@@ -15,7 +15,10 @@ from types import SimpleNamespace
 import pytest
 from aiohttp import web
 
-from distribution_manager.frontends.sqs.responses import json_refusal
+from distribution_manager.frontends.http.messages import Headers, HttpRequest
+from distribution_manager.frontends.sqs.responses import error_response
+from distribution_manager.queues.errors import OverloadedError
+from distribution_manager.request_log import RequestRecord
 from shadowq.client import failover
 from shadowq.client.attempts import Attempt
 from shadowq.client.retry_policy import PROXY, PROXY_ATTEMPT_S_MAX, AttemptError
@@ -73,7 +76,8 @@ class Fake:
             assert request.transport is not None
             request.transport.abort()
         if self.calls == "throttle":
-            refusal, _ = json_refusal(Bottleneck(DISK, "n"), True)
+            asked = HttpRequest("POST", "/", Headers({"content-type": "application/x-amz-json-1.0"}))
+            refusal = error_response(asked, OverloadedError(Bottleneck(DISK, "n"), True), RequestRecord("", ""))
             return web.Response(status=refusal.status, headers=refusal.headers, body=refusal.body)
         response = web.Response(status=503 if self.calls in ("refuse", "cut off") else 200, body=self.body)
         if self.calls == "cut off":

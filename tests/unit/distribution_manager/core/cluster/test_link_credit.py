@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from math import inf
-from unittest.mock import Mock
 
 import pytest
 
@@ -14,7 +13,7 @@ from distribution_manager.core.shard import replication_and_commit
 from distribution_manager.core.shard.replication_and_commit import Replication
 from shadowq.protocol.commands import Content, Receive, Send, ShardKey
 from shadowq.protocol.limits import MIB
-from shadowq.protocol.node_messages import Answered, Append, Learn, Load, Ping, Pong, encode_frame
+from shadowq.protocol.node_messages import Answered, Append, Learn, Ping, encode_frame
 from tests.cluster.crowded_world import CrowdedWorld
 from tests.cluster.loop import MS
 
@@ -152,33 +151,3 @@ def test_results_that_are_slow_to_arrive_are_sent_once_by_each_replica_at_most()
     world.run(5_000)
     assert world.done == 1
     assert sum(isinstance(one, Answered) and bool(one.answers) for *_, one in world.sent) <= 3
-
-
-@pytest.mark.parametrize(
-    ("mib_per_s", "unwritten_mib", "has_credit"), [(5, 7, True), (5, 9, False), (100, 20, True), (100, 25, False)]
-)
-def test_only_a_fast_disk_may_have_much_unwritten(mib_per_s: int, unwritten_mib: int, has_credit: bool) -> None:
-    credit = link_credit.LinkCredit()
-    credit.sent_bytes = unwritten_mib * MIB
-    for now_ms in range(0, 3_000, 10):
-        credit.sent_bytes += mib_per_s * MIB // 100
-        credit.pinged(now_ms, is_heartbeat=False)
-        credit.answered(Mock(clock_ms=0, sent_at=now_ms, unwritten_bytes=unwritten_mib * MIB), now_ms + 1, 0)
-    assert credit.is_left == has_credit
-
-
-def test_shards_get_equal_bytes_whatever_the_size_of_their_entries():
-    credit, sizes = link_credit.LinkCredit(), {"huge": 1_000_000, "large": 140_000}
-    sent = dict.fromkeys(sizes, 0)
-    credit.waiting.update(dict.fromkeys(sizes))
-    for now_ms in range(300):
-        pings = 0
-        for shard in credit.turns():
-            credit.sent_bytes += sizes[shard]
-            sent[shard] += sizes[shard]
-            credit.waiting[shard] = None
-            credit.pinged(now_ms, is_heartbeat=False)
-            pings += 1
-        for _ in range(pings):
-            credit.answered(Pong(now_ms, now_ms, Load()), now_ms + 1, 0)
-    assert 0.6 < sent["large"] / sent["huge"] < 1.1

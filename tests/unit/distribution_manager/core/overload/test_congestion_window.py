@@ -1,62 +1,63 @@
-"""What late operations do to a window. tests/simulation/test_overload.py has whole paths."""
+"""A flooded window before a link, and a node that commits in groups. tests/simulation/test_overload.py has whole paths."""
+
+import random
+from collections import defaultdict
+from statistics import fmean
 
 import pytest
 
-from distribution_manager.core.overload.congestion_window import QUIET_CUT_MS, CongestionWindow
-from shadowq.protocol.limits import KIB, MIB
+from distribution_manager.core.overload.congestion_window import DELAY_MS, CongestionWindow
+
+TRIP_MS, RAMP_MS, RUN_MS = 44, 6_000, 20_000
+CAPACITY = 10_000
+"""Bytes per millisecond."""
 
 
-def full_window(cost):
-    window = CongestionWindow(lambda: 0, 6 * MIB)
-    window.acknowledged(cost, 0, 40, is_limiting=False)
-    for _ in range(20):
-        window.acknowledged(cost, 0, 51, is_limiting=False)
-    window.flight = int(window.size)
-    return window
+def flood(cost, link_rate, written_ms, trip_ms=lambda now_ms: TRIP_MS):
+    """Returns the share of the capacity that is used, and the p99 of the latency."""
+    now_ms = link_free_ms = disk_free_ms = 0
+    window = CongestionWindow(lambda: now_ms)
+    arrivals, answers, gathered, latencies = defaultdict(list), defaultdict(list), [], []
+    for now_ms in range(RAMP_MS + RUN_MS):
+        for sent_ms in answers.pop(now_ms, ()):
+            window.flight -= cost
+            window.acknowledged(cost, sent_ms, now_ms, True)
+            if now_ms >= RAMP_MS:
+                latencies.append(now_ms - sent_ms)
+        while window.flight < window.limit and (window.next_send_ms <= now_ms or not window.flight):
+            window.flight += cost
+            window.pace(cost, now_ms)
+            link_free_ms = max(link_free_ms, now_ms) + cost / link_rate
+            arrivals[int(link_free_ms)].append(now_ms)
+        gathered += arrivals.pop(now_ms, ())
+        if gathered and now_ms >= disk_free_ms:
+            disk_free_ms = written_ms(now_ms, cost * len(gathered))
+            answers[disk_free_ms + trip_ms(now_ms)] += gathered
+            gathered = []
+    return len(latencies) * cost / (CAPACITY * RUN_MS), sorted(latencies)[int(0.99 * len(latencies))]
 
 
-@pytest.mark.parametrize(
-    ("cost", "latency_ms", "apart_ms", "share"),
-    [(MIB, 90, 50, 0.5), (MIB, 80, 50, 1), (100 * KIB, 90, 50, 1), (MIB, 90, 1, 1), (MIB, 90, 2_000, 1)],
-    ids=["cut once", "not late", "not huge", "one stall", "rare stalls"],
-)
-def test_huge_operations_give_way_to_quiet_ones_that_are_often_late(cost, latency_ms, apart_ms, share):
-    window = full_window(cost)
-    before = window.size
-    for sent_ms in range(100, 100 + 20 * apart_ms, apart_ms):
-        window.quiet_acknowledged(sent_ms, sent_ms + latency_ms)
-    assert window.size == share * before
+@pytest.mark.medium
+@pytest.mark.parametrize(("slow_share", "slow_ms"), [(0.01, 100), (0.02, 50), (0.1, 50), (0.2, 40)])
+def test_an_uneven_disk_does_not_keep_the_link_from_filling(slow_share, slow_ms):
+    chance = random.Random(0)
+
+    def written_ms(now_ms, _):
+        return now_ms + (slow_ms if chance.random() < slow_share else 2)
+
+    assert fmean(flood(25_000, CAPACITY, written_ms)[0] for _ in range(6)) > 0.75
 
 
-def test_two_operations_stay_in_flight_and_the_cut_ends():
-    window = full_window(MIB)
-    window.size = 3 * MIB
-    for sent_ms in range(100, 1_000, 100):
-        window.quiet_acknowledged(sent_ms, sent_ms + 90)
-    window.acknowledged(MIB, 1_000, 1_040, is_limiting=True)
-    assert window.size == pytest.approx(2 * MIB, rel=0.01)
-    window.acknowledged(MIB, QUIET_CUT_MS + 1_000, QUIET_CUT_MS + 1_040, is_limiting=True)
-    assert window.size > 2.02 * MIB
+@pytest.mark.parametrize("cost", [5_000, 250_000])
+def test_a_link_is_filled_and_its_queue_stays_short(cost):
+    used, p99_ms = flood(cost, CAPACITY, lambda now_ms, _: now_ms + 1)
+    assert used > 0.9
+    assert p99_ms < TRIP_MS + 2 * DELAY_MS + 3 * cost / CAPACITY
 
 
-def test_two_stalls_with_harmless_operations_between_them_are_no_queue():
-    window = full_window(KIB)
-    for sent_ms, latency_ms in (100, 300), (500, 80), (900, 300):
-        window.acknowledged(KIB, sent_ms, sent_ms + latency_ms, is_limiting=False, harmless_ms=100)
-    assert window.size > 5.9 * MIB
+def test_a_path_that_has_become_longer_is_filled_again_after_a_probe():
+    def written_ms(now_ms, _):
+        return now_ms + 1
 
-
-def test_a_latency_just_above_the_harmless_one_neither_cuts_the_window_nor_begins_a_probe():
-    window = full_window(64 * KIB)
-    for sent_ms in range(100, 5_000, 20):
-        window.acknowledged(64 * KIB, sent_ms, sent_ms + (130 if sent_ms % 500 else 110), True, harmless_ms=120)
-        assert window.limit > 5 * MIB
-
-
-def test_huge_operations_that_take_seconds_get_no_more_than_one_place_on_each_hop():
-    window = CongestionWindow(lambda: 0)
-    window.to_owner_ms = 40
-    for now_ms in range(3_000, 60_000, 1_000):
-        window.flight = int(window.size)
-        window.acknowledged(1_000_000, now_ms - 3_000, now_ms, True)
-        assert window.size <= 3_000_000
+    used, _ = flood(25_000, CAPACITY, written_ms, lambda now_ms: TRIP_MS if now_ms < 1_000 else 4 * TRIP_MS)
+    assert used > 0.8

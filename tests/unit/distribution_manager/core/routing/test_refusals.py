@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from distribution_manager.core.cluster.manager_messages import Reply, Verdict
-from distribution_manager.core.overload.fair_queue import FairQueue
-from distribution_manager.core.routing import flow_control
+from distribution_manager.core.overload.admission import Admission, Decision
 from distribution_manager.core.routing.flow_control import OVERLOADED, FlowControl
 from shadowq.protocol.commands import Batch, Content, Receive, Send
 from shadowq.protocol.limits import OPERATION_HOLD_MS
@@ -19,14 +18,18 @@ DONE = (Verdict.DONE, None, None)
 def overload(monkeypatch):
     """From now on every path is full, and its queue is too long for whatever may be refused."""
 
+    decide = Admission.decide
+
+    def refuse_if_possible(admission, queue, waiter, reserve):
+        return Decision.REFUSE if waiter.refusable else decide(admission, queue, waiter)
+
     def offer(flow, request):
         request.path, request.cost = flow._path_of(request), 1
         flow._enqueue(request.path, request)
         flow.opened[flow._path_of(request)] = None
 
     monkeypatch.setattr(FlowControl, "offer", offer)
-    monkeypatch.setattr(flow_control, "_fits_reserve", lambda *_: False)
-    monkeypatch.setattr(FairQueue, "is_too_long", lambda *_: True)
+    monkeypatch.setattr(Admission, "decide", refuse_if_possible)
 
 
 @pytest.mark.parametrize("unlinked", [(), ("m1", "a", "b", "c")], ids=["direct", "through a third manager"])

@@ -11,8 +11,6 @@ from pathlib import Path
 import pytest
 
 import distribution_manager
-from distribution_manager.frontends.http.head_shapes import HeadShape
-from distribution_manager.frontends.sqs.call_kinds import Skimmer
 from tests.unit.distribution_manager.frontends.costs.backtracking import Backtracker
 
 ROOT = Path(distribution_manager.__file__).parents[1]
@@ -25,7 +23,7 @@ SERVING = (
     "shadowq_dev/endpoint.py",
 )
 SEARCHES = ("search", "sub", "subn", "split", "findall", "finditer")
-MADE_AT_RUN_TIME = {"call_kinds.py", "head_shapes.py", "iam_wildcards.py"}
+MADE_AT_RUN_TIME = {"head_shapes.py", "iam_wildcards.py"}
 """Files whose patterns depend on a request or a policy. They have tests of their own."""
 
 
@@ -65,12 +63,6 @@ def test_all_patterns_are_linear() -> None:
         if (text := Backtracker(pattern, flags).slow_text(method))
     ]
     assert not slow, "\n".join(slow)
-
-
-@pytest.mark.parametrize("field", [b"Host", b"Authorization", b"User-Agent", b"amz-sdk-invocation-id"])
-def test_skimming_is_linear(field: bytes) -> None:
-    pattern = Skimmer(HeadShape((field, b"Content-Length")), has_keys=True)._match.__self__.pattern
-    assert Backtracker(pattern.decode(), re.ASCII).slow_text("match") is None
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-from math import inf
 from unittest.mock import Mock
 
 import pytest
@@ -13,15 +12,12 @@ from distribution_manager.access.access_control import AccessControl
 from distribution_manager.access.bearer_tokens import UnauthenticatedError
 from distribution_manager.access.principals import Principal
 from distribution_manager.core.cluster.manager_messages import Verdict
-from distribution_manager.core.overload import cpu_scheduler, waiting_limits
-from distribution_manager.core.overload.congestion_window import SIZE_BYTES_INITIAL
+from distribution_manager.core.limits import ADMISSION_WAIT_MS_MAX
+from distribution_manager.core.overload import waiting_limits
+from distribution_manager.core.overload.congestion_window import SIZE_BYTES_MIN
 from distribution_manager.core.overload.cpu_scheduler import CALL_COST, ROUND_COST
-from distribution_manager.core.overload.fair_queue import SENDS
-from distribution_manager.core.overload.load_shedding import REFUSED_EARLY_MS
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.frontends.calls.callers import Caller, Gate
-from distribution_manager.frontends.sqs import json_codec
-from distribution_manager.frontends.sqs.responses import LARGE_REQUEST_BYTES
 from distribution_manager.queues.errors import OverloadedError
 from tests.unit.distribution_manager.frontends.sqs.test_request_bundling import (
     CONFIG,
@@ -33,19 +29,17 @@ from tests.unit.distribution_manager.frontends.sqs.test_request_bundling import 
 from tests.unit.distribution_manager.memory_manager import start_memory_manager
 
 ROUND = ROUND_COST // CALL_COST
-LARGE = "x" * SIZE_BYTES_INITIAL
+LARGE = "x" * SIZE_BYTES_MIN
 
 
 @pytest.fixture
 async def sqs(monkeypatch):
-    """Its rounds are as short as beside a quiet client."""
-    monkeypatch.setattr(cpu_scheduler, "LONG_ROUND_COST", ROUND_COST)
     manager = await start_memory_manager(AccessControl(CONFIG.region, CONFIG.account))
     for name in ("q", "quiet"):
         await manager.queues.create_queue(name, {}, {})
     await settle()
     yield Endpoint(manager, monkeypatch)
-    assert manager.core.shedding.waiting_calls.count == 0
+    assert manager.core.admission.waiting_calls.count == 0
     await manager.close()
 
 
@@ -84,7 +78,7 @@ async def test_a_call_overtakes_a_flood(sqs, operation, body, key):
 
 
 async def test_a_flood_leaves_connections_for_others_and_its_refused_sends_are_not_stored(sqs):
-    sqs.manager.core.shedding.waiting_calls.connections_max = 100
+    sqs.manager.core.admission.waiting_calls.connections_max = 100
     flood = [sqs.send() for _ in range(3 * ROUND)]
     assert await statuses(sqs.send(QueueUrl="quiet")) == [200]
     responses = await asyncio.gather(*flood)
@@ -109,94 +103,44 @@ async def test_only_a_call_whose_attempts_were_all_refused_is_throttled(sqs, mon
 
 
 @pytest.mark.parametrize("executed", [{"amz-sdk-request": "attempt=2; max=3"}, {"shadowq-retry": "1"}])
-@pytest.mark.parametrize(("resource", "status"), [("memory", 200), ("cpu", 503)])
-async def test_a_call_is_not_throttled_once_a_retry_was_stored(sqs, executed, resource, status):
+async def test_a_call_is_not_throttled_once_a_retry_was_stored(sqs, executed):
     def attempt(marks):
         return sqs.call("SendMessage", {"MessageBody": "x"}, **{"amz-sdk-invocation-id": "one"}, **marks)
 
-    shedding, flow = sqs.manager.core.shedding, ("a", "q", SENDS)
-    shedding.refuse_early(flow, shedding.cpu)
-    assert await statuses(attempt({"amz-sdk-request": "attempt=1; max=3"})) == [THROTTLED]
-    sqs.manager.now_ms += REFUSED_EARLY_MS
-    sqs.manager.enter()
+    assert await statuses(overdue(sqs, lambda: attempt({"amz-sdk-request": "attempt=1; max=3"}))) == [THROTTLED]
+    await settle()
     assert await statuses(attempt(executed)) == [200]
-    shedding.refuse_early(flow, getattr(shedding, resource))
-    assert await statuses(attempt({"amz-sdk-request": "attempt=2; max=3"})) == [status]
+    assert await statuses(overdue(sqs, lambda: attempt({"amz-sdk-request": "attempt=2; max=3"}))) == [503]
 
 
-async def test_a_refusal_for_the_cpu_holds_for_its_flow_and_ends(sqs):
-    core = sqs.manager.core
-    core.shedding.waiting_calls.connections_max = 100
-    flood = [sqs.send() for _ in range(3 * ROUND)]
-    assert core.shedding.refuses_early(("a", "q", SENDS)) == core.shedding.cpu
-    await asyncio.gather(*flood)
-    sqs.manager.now_ms += REFUSED_EARLY_MS
-    sqs.manager.enter()
-    assert await statuses(sqs.send()) == [200]
-
-
-@pytest.fixture
-def refusing(sqs):
-    """The sends of key ``a`` to ``q``."""
-    shedding = sqs.manager.core.shedding
-    shedding.refused_early["a", "q", SENDS] = inf, shedding.cpu
-
-
-@pytest.mark.usefixtures("refusing")
-@pytest.mark.parametrize("url", ["q", "http://localhost/000000000000/q"])
-async def test_a_refused_flow_is_not_decoded(sqs, monkeypatch, url):
-    monkeypatch.setattr(json_codec, "decode_request", None)
-    responses = await asyncio.gather(sqs.send(QueueUrl=url), sqs.send(LARGE, QueueUrl=url))
-    assert {one.headers["x-amzn-query-error"] for one in responses} == {"RequestThrottled;Sender"}
-    logged = [(one.request_id, one.operation, one.queue, one.key) for one in sqs.log.overloads]
-    assert logged == [(one.headers["x-amzn-RequestId"], "SendMessage", "q", "a") for one in responses]
-    assert sqs.manager.core.env.refusals.total() == 2
-    assert await stored(sqs) == 0
-
-
-@pytest.mark.usefixtures("refusing")
-async def test_other_calls_than_those_of_a_refused_flow_pass(sqs):
-    calls = (
-        sqs.send('{"QueueUrl": "q"}', QueueUrl="quiet"),
-        sqs.call("SendMessage", {"MessageBody": "x"}, key="b"),
-        sqs.call("ReceiveMessage", {}),
-    )
-    assert set(await statuses(*calls)) == {200}
-
-
-@pytest.mark.parametrize(("resource", "status"), [("memory", 200), ("cpu", 503)])
-async def test_a_retry_from_elsewhere_gets_its_lookup_unless_the_cpu_is_scarce(sqs, resource, status):
-    shedding = sqs.manager.core.shedding
-    shedding.refuse_early(("a", "q", SENDS), getattr(shedding, resource))
-    retry = {"amz-sdk-invocation-id": "seen elsewhere", "amz-sdk-request": "attempt=2; max=3"}
-    assert await statuses(sqs.call("SendMessage", {"MessageBody": "x"}, **retry)) == [status]
-
-
-async def test_a_huge_request_gets_its_refusal_later_and_is_logged_once(sqs):
-    flood = [sqs.send() for _ in range(2 * ROUND)]
-    patient, gone = (sqs.send("x" * LARGE_REQUEST_BYTES) for _ in range(2))
+def overdue(sqs, make_call):
+    """The call waits for the CPU for too long, while other calls get their turns."""
     scheduler = sqs.manager.core.cpu_scheduler
-    for waiter in list(scheduler.queue.flows["a", "q", SENDS].waiters)[-2:]:
-        scheduler.withdraw(waiter.item)
-        waiter.item.on_turn(sqs.manager.core.shedding.cpu)
-    assert patient.waits
-    gone.cancel()
-    assert (await statuses(patient, *flood))[0] == THROTTLED
-    assert [one.status for one in sqs.log.overloads] == [503, 503]
+    scheduler.left = 0
+    call = make_call()
+    sqs.manager.now_ms += ADMISSION_WAIT_MS_MAX
+    sqs.manager.enter()
+    scheduler.queue.is_moving = lambda _: True
+    scheduler.refuse_overdue()
+    del scheduler.queue.is_moving
+    return call
+
+
+@pytest.mark.parametrize("url", ["q", "http://localhost/000000000000/q"])
+async def test_a_call_that_has_waited_too_long_is_refused_logged_and_not_stored(sqs, url):
+    response = await overdue(sqs, lambda: sqs.send(LARGE, QueueUrl=url))
+    assert response.headers["x-amzn-query-error"] == "RequestThrottled;Sender"
+    logged = [(one.request_id, one.operation, one.queue, one.key) for one in sqs.log.overloads]
+    assert logged == [(response.headers["x-amzn-RequestId"], "SendMessage", "q", "a")]
+    assert sqs.manager.core.env.refusals.total() == 1
+    assert sqs.manager.core.admission.waiting_bytes.total == await stored(sqs) == 0
 
 
 async def test_top_sees_every_refusal(sqs):
-    sqs.manager.core.shedding.waiting_calls.connections_max, seen = 100, []
+    sqs.manager.core.admission.waiting_calls.connections_max, seen = 100, []
     sqs.meter.watcher = lambda queue, used, _: seen.extend([queue] * used.failed)
     refused = (await statuses(*(sqs.send() for _ in range(3 * ROUND)))).count(THROTTLED)
     assert seen == ["q"] * refused != []
-
-
-async def test_a_waiting_call_is_decoded_at_its_turn(sqs):
-    flood, invalid, valid = [sqs.send() for _ in range(2 * ROUND)], sqs.send(DelaySeconds=[]), sqs.send(LARGE)
-    assert invalid.waits
-    assert (await statuses(invalid, valid, *flood))[:2] == [400, 200]
-    assert await stored(sqs) == 2 * ROUND + 1
 
 
 async def test_a_call_whose_client_has_gone_does_not_get_the_event_loop(sqs):
@@ -245,6 +189,6 @@ async def test_a_crowd_of_waiting_calls_is_reported_before_the_next_heartbeat(sq
 async def test_top_sees_the_refusals_of_other_front_ends_too(sqs):
     sqs.meter.watcher = Mock()
     caller = Caller(Gate(sqs.queues, Principal(CONFIG.account), meter=sqs.meter), "127.0.0.1", "")
-    caller.refuse("SendMessage", OverloadedError(sqs.manager.core.shedding.cpu))
+    caller.refuse("SendMessage", OverloadedError(sqs.manager.core.admission.cpu))
     assert sqs.meter.watcher.call_args.args[1].failed == 1
     assert not sqs.meter.table, "refusals are not billed"

@@ -1,0 +1,114 @@
+"""Decides whether a call runs, waits or is refused: see docs/design/overload.md.
+
+Model: each scarce resource has a fair queue. While it has room and nothing waits for it, its calls run without coming
+here. Any other call runs if its flow has nothing waiting and it fits the resource's reserve. Otherwise it waits. It is
+refused if there is no room to wait in, or when it has waited for ADMISSION_WAIT_MS.
+A call passes two queues, for the CPU and for its path. While its flow has a backlog in the second, it stays in the
+first, where a refusal costs least.
+Invariants: only a call that nobody can have executed is refused. An outage is not overload: calls wait for its end.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Hashable
+from typing import Any, TypeVar
+
+from distribution_manager.core.environment import Environment
+from distribution_manager.core.limits import ADMISSION_WAIT_MS, ADMISSION_WAIT_MS_MAX
+from distribution_manager.core.overload.fair_queue import FairQueue, FlowId, Waiter
+from distribution_manager.core.overload.saturation_tracker import SaturationTracker
+from distribution_manager.core.overload.waiting_limits import WaitingBytes, WaitingCalls
+from shadowq.protocol.limits import MIB
+from shadowq.protocol.saturation import MANAGER_CPU, MANAGER_MEMORY, Bottleneck
+
+T = TypeVar("T")
+
+BACKLOG_BYTES_MAX = 2 * MIB
+"""While a flow has this much waiting for its paths, its further calls get no CPU time."""
+_UNVERIFIED = " (unverified)"
+
+
+def unverified(flow: FlowId) -> FlowId:
+    """For calls that only claim to be of this flow. They are held with it, but cannot spend its share."""
+    key, queue, priority = flow
+    return key + _UNVERIFIED, queue, priority
+
+
+def _holder(flow: FlowId) -> Hashable:
+    """All unverified calls together get the memory of one queue."""
+    return _UNVERIFIED if flow[0].endswith(_UNVERIFIED) else flow[:2]
+
+
+class Decision(enum.Enum):
+    RUN = "run"
+    WAIT = "wait"
+    REFUSE = "refuse"
+
+
+class Admission:
+    def __init__(self, env: Environment) -> None:
+        self.waiting_bytes = WaitingBytes()
+        self.waiting_calls = WaitingCalls()
+        self.held: set[FlowId] = set()
+        """The flows that get no CPU time, because of their backlog."""
+        self.saturations = SaturationTracker(env)
+        self.cpu = Bottleneck(MANAGER_CPU, env.me.manager)
+        self.memory = Bottleneck(MANAGER_MEMORY, env.me.manager)
+        self._env = env
+        self._backlogs: dict[FlowId, tuple[int, Bottleneck]] = {}
+        """How much each flow has waiting for its paths, and for what."""
+
+    def decide(self, queue: FairQueue[Any], waiter: Waiter[Any], reserve: int = 0) -> Decision:
+        """With WAIT, the call is in the queue. ``reserve``: the cost that may still pass it."""
+        flow = queue.flows.get(waiter.flow)
+        if flow is None and waiter.cost <= reserve:
+            return Decision.RUN
+        if waiter.refusable and flow is not None and not self.waiting_calls.has_room(flow.calls):
+            return Decision.REFUSE
+        if not self.waiting_bytes.admit(_holder(waiter.flow), waiter.size_bytes):
+            return Decision.REFUSE
+        self.waiting_calls.count += waiter.calls
+        queue.push(waiter, self._env.now.monotonic_ms)
+        return Decision.WAIT
+
+    def take_next(self, queue: FairQueue[T]) -> Waiter[T]:
+        """The call whose turn it is. The queue must not be empty."""
+        return self._release(queue.pop(self._env.now.monotonic_ms))
+
+    def take_overdue(self, queue: FairQueue[T]) -> list[Waiter[T]]:
+        """The calls to refuse. Their wait counts from the end of the last standstill, unless they would expire."""
+        now_ms = self._env.now.monotonic_ms
+        if not queue.is_moving(now_ms):
+            return []
+        has_moved_long = now_ms - queue.moving_since_ms >= ADMISSION_WAIT_MS
+        before_ms = now_ms - (ADMISSION_WAIT_MS if has_moved_long else ADMISSION_WAIT_MS_MAX)
+        waiters = (waiter for flow in queue.flows.values() for waiter in flow.waiters)
+        overdue = [waiter for waiter in waiters if waiter.since_ms <= before_ms and waiter.refusable]
+        for waiter in overdue:
+            self.withdraw(queue, waiter)
+        return overdue
+
+    def withdraw(self, queue: FairQueue[T], waiter: Waiter[T]) -> None:
+        queue.remove(waiter)
+        self._release(waiter)
+
+    def count_backlog(self, flow: FlowId, change_bytes: int, bottleneck: Bottleneck) -> None:
+        before_bytes, _ = self._backlogs.pop(flow, (0, bottleneck))
+        if before_bytes + change_bytes:
+            self._backlogs[flow] = before_bytes + change_bytes, bottleneck
+        if before_bytes + change_bytes >= BACKLOG_BYTES_MAX:
+            self.held |= {flow, unverified(flow)}
+        elif flow in self.held:
+            self.held -= {flow, unverified(flow)}
+
+    def bottleneck_of(self, flow: FlowId) -> Bottleneck:
+        """What the flow's calls in the queue for the CPU really wait for."""
+        key, queue, priority = flow
+        _, bottleneck = self._backlogs.get((key.removesuffix(_UNVERIFIED), queue, priority), (0, self.cpu))
+        return bottleneck
+
+    def _release(self, waiter: Waiter[T]) -> Waiter[T]:
+        self.waiting_calls.count -= waiter.calls
+        self.waiting_bytes.release(_holder(waiter.flow), waiter.size_bytes)
+        return waiter

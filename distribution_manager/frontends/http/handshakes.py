@@ -1,0 +1,22 @@
+"""Lets TLS handshakes wait for the CPU as calls do, in a flow for each client address."""
+
+from __future__ import annotations
+
+from distribution_manager.core.overload.cpu_scheduler import CALL_COST
+from distribution_manager.core.overload.fair_queue import BACKGROUND
+from distribution_manager.driver import ManagerDriver
+from distribution_manager.frontends.http.listener import NewConnection
+
+HANDSHAKE_COST = 16 * CALL_COST
+NEW_CONNECTIONS = "(new connections)"
+"""It stands in for an access key, so all handshakes together have one key's share."""
+
+
+def admit_handshake(driver: ManagerDriver, connection: NewConnection) -> None:
+    """A connection that is refused is closed. Its client has sent no call yet."""
+    if driver.core.cpu_scheduler.begins_now(HANDSHAKE_COST):
+        driver.enter()  # the end of the turn renews the budget
+        connection.open()
+    else:
+        flow = NEW_CONNECTIONS, connection.remote, BACKGROUND
+        driver.enqueue(lambda refusal: connection.close() if refusal else connection.open(), flow, HANDSHAKE_COST, 0)
