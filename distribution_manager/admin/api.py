@@ -154,7 +154,7 @@ class AdminApi(Handlers):
             **self._processes(),
             "unreadable": self._unreadable(),
             "set_back": self._restored.waiting_queues(),
-            "unlisted": self._core.unlisted.count,
+            "unlisted": self._core.cleanup.unlisted.count,
             "cluster_version": self._core.env.version,
             "answered_by": self._core.config.manager,
             "verdicts": tally.rows(),

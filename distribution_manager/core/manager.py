@@ -70,14 +70,9 @@ from distribution_manager.core.placement.owner_balancer import OwnerBalancer
 from distribution_manager.core.placement.repair import Repair
 from distribution_manager.core.placement.topology import Topology
 from distribution_manager.core.queue_config.schedule_attributes import SCHEDULE_PREFIX
-from distribution_manager.core.recovery.deleted_queue_cleanup import DeletedQueues
-from distribution_manager.core.recovery.orphan_replicas import ORPHANS_REQUEST, OrphanReplicas
 from distribution_manager.core.recovery.recovery_fencing import Recoveries
-from distribution_manager.core.recovery.replica_inventory import ReplicaInventory
+from distribution_manager.core.recovery.replica_cleanup import ReplicaCleanup
 from distribution_manager.core.recovery.rollback_detector import RollbackDetector
-from distribution_manager.core.recovery.source_cleanup import SourceCleanup
-from distribution_manager.core.recovery.stale_queue_records import INSPECT_REQUEST, QueueRecords
-from distribution_manager.core.recovery.unlisted_queues import UnlistedQueues
 from distribution_manager.core.routing.router import OnAnswer, Router
 from distribution_manager.core.shard.owner import ShardOwner
 from distribution_manager.core.shard.read_index_rounds import ReadIndexRounds
@@ -99,14 +94,11 @@ from shadowq.protocol.node_messages import (
     Confirmed,
     Echo,
     FromReplica,
-    Inspected,
     LinkState,
     Peers,
     Pong,
     Relay,
-    Shards,
     Sightings,
-    Sources,
     ToManager,
     Welcome,
 )
@@ -137,24 +129,20 @@ class ManagerCore:
         "__weakref__",
         "_autoscaler",
         "_changes",
-        "_deleted_queues",
         "_dispatchers",
         "_heartbeats",
         "_in_question",
-        "_inventory",
         "_latency_report",
         "_managers_in_question",
         "_near_shards",
-        "_orphans",
         "_owner_balancer",
         "_owner_search",
-        "_queue_records",
         "_read_index",
-        "_source_cleanup",
         "_swept_ms",
         "_ticked_ms",
         "_trials",
         "admission",
+        "cleanup",
         "config",
         "cpu_scheduler",
         "directory",
@@ -174,7 +162,6 @@ class ManagerCore:
         "rollback_detector",
         "router",
         "topology",
-        "unlisted",
         "upgrade",
         "views",
     )  # fmt: skip
@@ -224,12 +211,7 @@ class ManagerCore:
         self.recoveries = Recoveries(env)
         self.etcd_split = self.recoveries.split
         self.rollback_detector = RollbackDetector(env)
-        self._inventory = ReplicaInventory(env)
-        self.unlisted = UnlistedQueues(env)
-        self._queue_records = QueueRecords(env, self.ownership)
-        self._deleted_queues = DeletedQueues(env)
-        self._source_cleanup = SourceCleanup(env, self.ownership, self.unlisted)
-        self._orphans = OrphanReplicas(env, self.ownership)
+        self.cleanup = ReplicaCleanup(env, self.ownership)
         self.records_restored = 0
         self._changes: dict[str, Callable[[str], None]] = {
             "shards": self._shard_changed,
@@ -352,11 +334,7 @@ class ManagerCore:
         self.upgrade.tick()
         self.recoveries.tick()
         self.rollback_detector.tick()
-        self._inventory.tick()
-        self.unlisted.tick()
-        self._queue_records.tick()
-        self._deleted_queues.tick()
-        self._source_cleanup.tick()
+        self.cleanup.tick()
         if now_ms - self._swept_ms >= SWEEP_INTERVAL_MS:
             self._swept_ms = now_ms
             self.router.sweep()
@@ -398,12 +376,11 @@ class ManagerCore:
     def _use_link(self, node: str, welcome: Welcome) -> None:
         self.env.links.node_up(node, welcome, self.env.now.monotonic_ms)
         self.reach.node_up()
-        self._inventory.node_up(node)
-        self.unlisted.node_up(node)
+        self.cleanup.node_up(node)
         self.upgrade.learn(welcome.shards_version)
         self.env.link_events.link_up(node)
         self._spread_link_events()
-        self._deleted_queues.node_up(node)
+        self.cleanup.deleted_queues.node_up(node)
 
     def _follow_recovery(self) -> None:
         """No link and no owner outlives a recovery, or the fence of a split. Their requests are retried."""
@@ -508,16 +485,8 @@ class ManagerCore:
             self._sighted(self.env.links.nodes[node], message)
         elif isinstance(message, Relay):
             self._relayed(node, message)
-        elif isinstance(message, Inspected) and message.request == INSPECT_REQUEST:
-            self._queue_records.hear(message)
-        elif isinstance(message, Inspected) and message.request == ORPHANS_REQUEST:
-            self._orphans.inspected(message)
-        elif isinstance(message, Shards) and (unexpected := self._inventory.hear(node, message)) is not None:
-            self.unlisted.hear(node, [shard for shard, has_record in unexpected.items() if has_record])
-            self._deleted_queues.hear(node, list(unexpected))
-            self._orphans.hear(node, list(unexpected))
-        elif isinstance(message, Sources):
-            self._source_cleanup.hear(node, message)
+        else:
+            self.cleanup.hear(node, message)
 
     def _greeted_again(self, node: str, messages: list[ToManager]) -> None:
         """After a second Welcome, the node's store has another incarnation: it counts as another store."""
@@ -658,11 +627,11 @@ class ManagerCore:
                 if not self.node_balance.moves.advance(leader):
                     self.repair.advance(leader)
             case OutboxRead() if leader is not None:
-                deliver(self.env, self.router, self.unlisted, leader, event)
+                deliver(self.env, self.router, self.cleanup.unlisted, leader, event)
             case Serving():
                 self.ownership.serving(shard)
                 self.repair.serving(shard, owner.record)
-                self._orphans.retire(shard)
+                self.cleanup.orphans.retire(shard)
                 self._autoscaler.consider(shard)
                 self.env.wake(shard, self.env.now.monotonic_ms)
             case RecordChanged():
@@ -676,7 +645,7 @@ class ManagerCore:
                 self.rollback_detector.forgot(event.node)
                 self.node_down(event.node)
             case TombstoneMet():
-                self._orphans.ask(shard)
+                self.cleanup.orphans.ask(shard)
 
     def _dismiss(self, event: ShardLost) -> None:
         """Requests that the owner has handed back are routed to the new one."""
@@ -721,17 +690,13 @@ class ManagerCore:
                 owner.lose()
             self.env.wake(shard, self.env.now.monotonic_ms)
         if known is None and not self.directory.is_deleted(shard):
-            self._suspect_restore()
+            self.cleanup.suspect_restore()
         self.ownership.record_changed(shard)
         self._in_question.add(shard)
 
     def _snapshot_read(self, _: str) -> None:
         self.etcd_split.snapshot_read()
-        self._suspect_restore()
-
-    def _suspect_restore(self) -> None:
-        self._inventory.ask_again()
-        self.unlisted.await_answers()
+        self.cleanup.suspect_restore()
 
     def _queue_changed(self, queue_id: str) -> None:
         metadata = self.directory.queues.get(queue_id)
@@ -760,10 +725,10 @@ class ManagerCore:
         tombstone = self.directory.tombstones.get(queue_id)
         if tombstone is None:
             return
-        self._deleted_queues.deleted(queue_id, tombstone)
+        self.cleanup.deleted_queues.deleted(queue_id, tombstone)
         for shard in shards_of(queue_id, tombstone.shards):
             self.ownership.forget(shard)
-            self._orphans.forget(shard)
+            self.cleanup.orphans.forget(shard)
             self.handoffs.forget(shard)
             self.router.flow.receive_sizes.pop(shard, None)
             self.router.reconsider(shard)

@@ -78,7 +78,7 @@ class RestoredApi(Handlers):
 class UnlistedApi(Handlers):
     @handles(routes.UNLISTED)
     async def _list(self, _: Call[Empty]) -> UnlistedQueues:
-        found = await self._find(self._core.unlisted.shards)
+        found = await self._find(self._core.cleanup.unlisted.shards)
         return {"queues": [self._described(queue) for queue in found]}
 
     async def _find(self, shards: list[ShardKey]) -> list[FoundQueue]:
@@ -103,7 +103,9 @@ class UnlistedApi(Handlers):
         queue_id = call.query["id"]
         if queue_id in self._core.directory.queues:
             raise RefusalError(409, f"etcd has queue {queue_id} already")
-        found = await self._find([shard for shard in self._core.unlisted.shards if shard.startswith(f"{queue_id}/")])
+        found = await self._find(
+            [shard for shard in self._core.cleanup.unlisted.shards if shard.startswith(f"{queue_id}/")]
+        )
         if not found:
             raise RefusalError(404, f"no reachable node holds a queue {queue_id!r} that etcd lacks")
         (queue,) = found

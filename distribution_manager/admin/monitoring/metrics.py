@@ -140,7 +140,7 @@ class Metrics(Collector):
         text = "Keys in etcd whose values this manager cannot read: its log and shadowq status name them"
         yield GaugeMetricFamily("shadowq_etcd_keys_unreadable", text, len(core.directory.unreadable))
         text = "Queues that nodes hold but etcd lacks: shadowq restored lists them"
-        yield GaugeMetricFamily("shadowq_queues_unlisted", text, core.unlisted.count)
+        yield GaugeMetricFamily("shadowq_queues_unlisted", text, core.cleanup.unlisted.count)
         yield GaugeMetricFamily("shadowq_requests_open", "Requests in progress", core.router.open_requests)
         yield from self._links()
         yield from self._promotions()

@@ -224,7 +224,7 @@ def test_a_queue_that_etcd_lacks_is_found_on_any_page(monkeypatch: pytest.Monkey
         world.etcd.transact(Transaction([], [Remove(key) for key in keys]))
     world.run(10_000)
     assert max(len(message.shards) for _, _, message in world.sent if isinstance(message, Shards)) == 10
-    assert world.managers["m1"].core.unlisted.count == 3
+    assert world.managers["m1"].core.cleanup.unlisted.count == 3
 
 
 def test_a_list_that_began_before_a_restore_of_etcd_does_not_count() -> None:

@@ -40,7 +40,7 @@ class Nodes:
 @pytest.fixture
 async def manager() -> AsyncIterator[MemoryManager]:
     made = await start_memory_manager()
-    made.core.unlisted._confirmed = [one.shard(0) for one in (HALF, FIFO, LOST)]
+    made.core.cleanup.unlisted._confirmed = [one.shard(0) for one in (HALF, FIFO, LOST)]
     yield made
     await made.close()
 

@@ -278,7 +278,7 @@ def test_a_restored_etcd_names_only_nodes_that_the_shard_has_left(case: str) -> 
         world.start(name)
     if case == "among many":
         for manager in world.managers.values():
-            manager.core._orphans._found |= {f"{number:016x}/0": {"a2"} for number in range(1_000, 11_000)}
+            manager.core.cleanup.orphans._found |= {f"{number:016x}/0": {"a2"} for number in range(1_000, 11_000)}
     world.run(1_000)
     if case == "its record is written late":
         world.put(shard_record_key(world.shards[0]), encode_record(first_record))

@@ -82,7 +82,7 @@ def test_a_queue_that_a_restored_etcd_lacks_comes_back_with_its_messages() -> No
     world.etcd.restore(older_backup(world))
     world.run(FOUND_MS)
     for manager in world.managers.values():
-        assert manager.core.unlisted.shards == [SHARD]
+        assert manager.core.cleanup.unlisted.shards == [SHARD]
         assert [event for event in manager.events if isinstance(event, QueuesUnlisted)] == [QueuesUnlisted(1)]
     (offer,) = found(world)
     shard = offer.shards[SHARD]
@@ -93,7 +93,7 @@ def test_a_queue_that_a_restored_etcd_lacks_comes_back_with_its_messages() -> No
     assert received(world, "m2") == ["1", "2"]
     assert not world.etcd.transact(offer.put_back()).succeeded
     world.run(1_000)
-    assert world.managers["m1"].core.unlisted.count == 0
+    assert world.managers["m1"].core.cleanup.unlisted.count == 0
 
 
 def test_a_queue_comes_back_under_another_name_if_its_own_is_taken() -> None:
@@ -117,7 +117,7 @@ def test_keys_that_somebody_removed_by_hand_are_noticed() -> None:
     world.run(10_000)
     world.etcd.transact(Transaction([], [*map(Remove, KEYS)]))
     world.run(FOUND_MS)
-    assert world.managers["m1"].core.unlisted.count == 1
+    assert world.managers["m1"].core.cleanup.unlisted.count == 1
 
 
 def test_the_log_has_each_version_of_the_record_once() -> None:
@@ -176,9 +176,9 @@ def test_queues_that_etcd_knows_are_not_offered() -> None:
     send(world, "1")
     for key, value in ((meta_key(QUEUE_ID), b"{"), (tombstone_key(QUEUE_ID), b"{")):
         world.put(key, value)
-        world.managers["m1"].core._inventory.ask_again()
+        world.managers["m1"].core.cleanup._inventory.ask_again()
         world.run(FOUND_MS)
-        assert world.managers["m1"].core.unlisted.shards == []
+        assert world.managers["m1"].core.cleanup.unlisted.shards == []
     world.sent.clear()
     world.run(60_000)
     assert not any(isinstance(message, ListShards) for _, _, message in world.sent)
