@@ -50,7 +50,6 @@ from distribution_manager.core.events import (
 from distribution_manager.core.failover.heartbeats import Heartbeats
 from distribution_manager.core.failover.link_trials import LinkTrials
 from distribution_manager.core.failover.partition_detector import PartitionDetector
-from distribution_manager.core.failover.succession import has_failed
 from distribution_manager.core.health.etcd_loss import EtcdLoss
 from distribution_manager.core.health.health_reports import HealthReports
 from distribution_manager.core.health.owner_search import OwnerSearch
@@ -73,6 +72,7 @@ from distribution_manager.core.queue_config.schedule_attributes import SCHEDULE_
 from distribution_manager.core.recovery.recovery_fencing import Recoveries
 from distribution_manager.core.recovery.replica_cleanup import ReplicaCleanup
 from distribution_manager.core.recovery.rollback_detector import RollbackDetector
+from distribution_manager.core.rerouting import Rerouting
 from distribution_manager.core.routing.router import OnAnswer, Router
 from distribution_manager.core.shard.owner import ShardOwner
 from distribution_manager.core.shard.read_index_rounds import ReadIndexRounds
@@ -131,13 +131,12 @@ class ManagerCore:
         "_changes",
         "_dispatchers",
         "_heartbeats",
-        "_in_question",
         "_latency_report",
-        "_managers_in_question",
         "_near_shards",
         "_owner_balancer",
         "_owner_search",
         "_read_index",
+        "_rerouting",
         "_swept_ms",
         "_ticked_ms",
         "_trials",
@@ -182,6 +181,7 @@ class ManagerCore:
             env, ownership.own, ownership.disowned, ownership.unreached, ownership.next_owner, admission=self.admission
         )
         self.router.refuses = self.reach.refuses
+        self._rerouting = Rerouting(env, self.router)
         self._heartbeats = Heartbeats(env, self.router.review_ways)
         self._trials = LinkTrials(env, self._heartbeats)
         self._owner_search = OwnerSearch(env, self.router, self.ownership)
@@ -217,7 +217,7 @@ class ManagerCore:
             "shards": self._shard_changed,
             "meta": self._queue_changed,
             "graves": self._queue_deleted,
-            "managers": self._manager_changed,
+            "managers": self._rerouting.question_manager,
             "cluster": self._version_changed,
             "recovery": lambda _: self.recoveries.drop_former_if_due(),
             "ages": self.rollback_detector.learn_from_etcd,
@@ -226,9 +226,6 @@ class ManagerCore:
         }
         self._latency_report = LatencyReport(env)
         self._read_index = ReadIndexRounds(env, self.ownership.leader)
-        self._in_question: set[ShardKey] = set()
-        self._managers_in_question: set[str] = set()
-        """The shards whose owners may have changed in this turn, and the managers that may have failed."""
         self._swept_ms = 0
         self._ticked_ms: int | None = None
 
@@ -241,10 +238,10 @@ class ManagerCore:
     def flush(self) -> None:
         """Ends the turn: flushes every shard that has changed, then begins a read-index round."""
         timers, owners = self.env.timers, self.ownership.owners
-        env, flow = self.env, self.router.flow
+        env, flow, rerouting = self.env, self.router.flow, self._rerouting
         if self.router.is_busy:
             self._heartbeats.quicken()
-        while timers.changed or flow.opened or env.reported or self.directory.changed or self._managers_in_question:
+        while timers.changed or flow.opened or env.reported or self.directory.changed or rerouting.managers:
             changed, self.directory.changed = self.directory.changed, []
             if changed:
                 self._follow_recovery()  # first: an etcd from before it must not have anything erased
@@ -255,8 +252,8 @@ class ManagerCore:
             events, env.reported = env.reported, []
             for event in events:
                 self._handle(event)
-            if self._in_question or self._managers_in_question:
-                self._reroute()
+            if rerouting.shards or rerouting.managers:
+                rerouting.run()
             if flow.opened:
                 flow.resume()
             shards, timers.changed = timers.changed, {}
@@ -316,7 +313,7 @@ class ManagerCore:
         self.views.tick()
         self.etcd_loss.tick()
         self._heartbeats.tick()
-        self._managers_in_question.update(links.impaired_managers())  # our own links may be good enough by now
+        self._rerouting.managers.update(links.impaired_managers())  # our own links may be good enough by now
         self.env.idleness.tick(has_requests=self._heartbeats.are_quick)
         self.topology.refresh()
         self._latency_report.tick()
@@ -425,7 +422,7 @@ class ManagerCore:
                     env.hear_clock(node, message.clock_ms, message.sent_at)
                 env.links.hear_load(node, message.load)
                 link.confirmed_ms = message.sent_at
-                self._managers_in_question |= link.absent_since_ms.keys() & env.links.managers.keys()
+                self._rerouting.managers |= link.absent_since_ms.keys() & env.links.managers.keys()
                 link.faults, link.etcd_reports = message.faults, message.etcd_reports
                 if not self.rollback_detector.hear(node, link.welcome.incarnation, message):
                     self.node_down(node)
@@ -500,7 +497,7 @@ class ManagerCore:
     def _sighted(self, link: NodeLink, message: Sightings) -> None:
         for sighting in message.sightings:
             self.env.links.sighted(link, sighting, self.env.now.monotonic_ms)
-            self._manager_changed(sighting.manager)
+            self._rerouting.question_manager(sighting.manager)
             if sighting.state in {LinkState.SILENT, LinkState.CLOSED}:
                 self.env.idleness.note_change()
             if sighting.state is LinkState.CLOSED:
@@ -656,24 +653,9 @@ class ManagerCore:
             self.router.lost_ms[event.shard] = self.env.now.monotonic_ms
             if self.ownership.claimant(event.shard) is not None:
                 self.router.send(event.shard, None, lambda *_: None)  # finds out whether that claim was given up
-        self._in_question.add(event.shard)
+        self._rerouting.shards.add(event.shard)
 
     # --- what etcd says --------------------------------------------------------------------------------------------
-
-    def _reroute(self) -> None:
-        """Routes again what was sent to owners that have failed or were replaced. One pass serves all shards."""
-        shards, self._in_question = self._in_question, set()
-        managers, self._managers_in_question = self._managers_in_question, set()
-
-        def is_former(shard: ShardKey, asked: ManagerProcess) -> bool:
-            known = self.directory.shards.get(shard) if shard in shards or asked.manager in managers else None
-            if known is None:
-                return False
-            replaced = shard in shards and asked != self.directory.epoch_and_owner(shard)[1]
-            return replaced or has_failed(self.env, shard, known[0], asked)
-
-        self.router.recall_from(is_former)
-        self.router.reconsider_all()
 
     def _retry(self, shard: ShardKey) -> None:
         self.router.reconsider(shard)
@@ -692,7 +674,7 @@ class ManagerCore:
         if known is None and not self.directory.is_deleted(shard):
             self.cleanup.suspect_restore()
         self.ownership.record_changed(shard)
-        self._in_question.add(shard)
+        self._rerouting.shards.add(shard)
 
     def _snapshot_read(self, _: str) -> None:
         self.etcd_split.snapshot_read()
@@ -714,9 +696,6 @@ class ManagerCore:
     def _version_changed(self, _: str) -> None:
         if self.upgrade.learn_from_etcd():
             self._spread_link_events()
-
-    def _manager_changed(self, manager: str) -> None:
-        self._managers_in_question.add(manager)
 
     def _readability_changed(self, key: str) -> None:
         self.env.log(ReadabilityChanged(key, self.directory.unreadable.get(key)))
