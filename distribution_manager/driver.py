@@ -475,12 +475,12 @@ class ManagerDriver:
 
     def _node_up(self, node: str, welcome: Welcome) -> None:
         self.enter()
-        self.core.node_up(node, welcome)
+        self.core.nodes.up(node, welcome)
         self.on_greeted(node)
 
     def _node_down(self, node: str) -> None:
         self.enter()
-        self.core.node_down(node)
+        self.core.nodes.down(node)
 
     def _node_packet_limit(self, node: str, limit_bytes: int) -> None:
         self.enter()
@@ -489,7 +489,7 @@ class ManagerDriver:
 
     def _node_messages(self, node: str, messages: list[ToManager]) -> None:
         self.enter()
-        self.core.node_messages(node, messages)
+        self.core.nodes.hear(node, messages)
         for message in messages:
             if type(message) is Inspected:
                 self.on_inspected(node, message)
@@ -498,23 +498,23 @@ class ManagerDriver:
 
     def _manager_up(self, manager: str, greeting: Greeting) -> None:
         self.enter()
-        self.core.manager_up(greeting)
+        self.core.managers.up(greeting)
 
     def _manager_down(self, manager: str) -> None:
         self.enter()
-        self.core.manager_down(manager)
+        self.core.managers.down(manager)
 
     def _manager_messages(self, manager: str, messages: list[ManagerMessage]) -> None:
         self.enter()
-        self.core.manager_messages(manager, messages)
+        self.core.managers.hear(manager, messages)
 
     def _manager_asks(self, connection: int, messages: list[ManagerMessage]) -> None:
         self.enter()
-        self.core.manager_asks(connection, messages)
+        self.core.managers.asks(connection, messages)
 
     def _manager_hung_up(self, connection: int) -> None:
         self.enter()
-        self.core.manager_hung_up(connection)
+        self.core.managers.hung_up(connection)
 
     async def _transact(self, transaction: Transaction, done: Callable[[Outcome | None], None]) -> None:
         outcome: Outcome | None = None

@@ -1,39 +1,24 @@
 """A manager without its sockets: what happened is passed in, what is to be done is taken out.
 
-Model: one object per process. The driver sets the time with ``turn`` and passes in what has arrived. At the end of a
-turn of the event loop, it calls ``flush`` and ``take_work``. So everything that arrived in one turn shares entries,
-frames and read-index rounds.
+Model: one object per process. The driver sets the time with ``turn`` and passes in what has arrived: from links
+to ``nodes`` and ``managers``, from etcd to ``directory``. At the end of a turn of the event loop, it calls ``flush``
+and ``take_work``. So everything that arrived in one turn shares entries, frames and read-index rounds.
 Invariant: nothing here waits, reads a clock or draws a random number. The same inputs give the same effects.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import get_args
 
 import msgspec
 
-from distribution_manager.core.cluster.failure_detector import NodeLink
-from distribution_manager.core.cluster.link_credit import DISK_POLL_MS
 from distribution_manager.core.cluster.manager_messages import (
     NO_ORIGIN,
-    Forward,
-    Greeting,
-    Handoff,
     ManagerLoad,
-    ManagerMessage,
-    ManagerPing,
-    ManagerPong,
-    ManagerPulse,
     Origin,
-    Owners,
-    Reply,
-    WhoOwns,
-    Withdraw,
-    decode_manager_frame,
 )
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord, shard_record_key, shards_of
-from distribution_manager.core.environment import Environment, NodeRoute, ReplyTo, Work
+from distribution_manager.core.environment import Environment, Work
 from distribution_manager.core.events import (
     OutboxRead,
     OwnerEvent,
@@ -48,7 +33,6 @@ from distribution_manager.core.events import (
     TombstoneMet,
 )
 from distribution_manager.core.failover.heartbeats import Heartbeats
-from distribution_manager.core.failover.link_trials import LinkTrials
 from distribution_manager.core.failover.partition_detector import PartitionDetector
 from distribution_manager.core.health.etcd_loss import EtcdLoss
 from distribution_manager.core.health.health_reports import HealthReports
@@ -60,6 +44,8 @@ from distribution_manager.core.outbox_delivery import deliver
 from distribution_manager.core.overload.admission import Admission
 from distribution_manager.core.overload.cpu_scheduler import CpuScheduler
 from distribution_manager.core.ownership import Ownership
+from distribution_manager.core.peers.managers import ManagerPeers
+from distribution_manager.core.peers.nodes import NodePeers
 from distribution_manager.core.placement.automatic_promotion import Promoter, PromotionConfig
 from distribution_manager.core.placement.default_shadow_factor import Growth
 from distribution_manager.core.placement.handoff import Handoffs
@@ -83,32 +69,10 @@ from distribution_manager.core.sharding.send_routing import SendRouter, may_refu
 from distribution_manager.core.sharding.shard_placement import Planner
 from distribution_manager.core.upgrade import Upgrade
 from shadowq.now import Now
-from shadowq.protocol import versions
 from shadowq.protocol.commands import UNNUMBERED, Command, Receive, Send, ShardKey, Submit
-from shadowq.protocol.errors import ProtocolError
-from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, SILENCE_BOUND_MS
-from shadowq.protocol.node_messages import (
-    Appended,
-    Applied,
-    Completed,
-    Confirmed,
-    Echo,
-    FromReplica,
-    LinkState,
-    Peers,
-    Pong,
-    Relay,
-    Sightings,
-    ToManager,
-    Welcome,
-)
 
-FROM_REPLICA = (Appended, Applied, *get_args(FromReplica))
-"""The most frequent first."""
 STAGED_SHARDS_MIN = 8
 """So many make their entries in one loop, and send them in another. Short loops take less CPU time."""
-UNASKED = frozenset({Sightings, Relay, Completed})
-"""These do not show that the node hears this manager."""
 
 
 class CoreConfig(msgspec.Struct, frozen=True):
@@ -138,8 +102,6 @@ class ManagerCore:
         "_read_index",
         "_rerouting",
         "_swept_ms",
-        "_ticked_ms",
-        "_trials",
         "admission",
         "cleanup",
         "config",
@@ -150,7 +112,9 @@ class ManagerCore:
         "etcd_split",
         "growth",
         "handoffs",
+        "managers",
         "node_balance",
+        "nodes",
         "ownership",
         "planner",
         "promoter",
@@ -183,7 +147,6 @@ class ManagerCore:
         self.router.refuses = self.reach.refuses
         self._rerouting = Rerouting(env, self.router)
         self._heartbeats = Heartbeats(env, self.router.review_ways)
-        self._trials = LinkTrials(env, self._heartbeats)
         self._owner_search = OwnerSearch(env, self.router, self.ownership)
         self.topology = Topology(env)
         self.handoffs = Handoffs(env, self.ownership)
@@ -226,8 +189,31 @@ class ManagerCore:
         }
         self._latency_report = LatencyReport(env)
         self._read_index = ReadIndexRounds(env, self.ownership.leader)
+        self.managers = ManagerPeers(
+            env,
+            self.router,
+            heartbeats=self._heartbeats,
+            reach=self.reach,
+            owner_search=self._owner_search,
+            handoffs=self.handoffs,
+            views=self.views,
+            load=lambda: ManagerLoad(self._owner_balancer.load, dict(self.node_balance.rates.own)),
+        )
+        self.nodes = NodePeers(
+            env,
+            self.router,
+            self.ownership,
+            self.managers,
+            heartbeats=self._heartbeats,
+            reach=self.reach,
+            rerouting=self._rerouting,
+            read_index=self._read_index,
+            recoveries=self.recoveries,
+            rollback_detector=self.rollback_detector,
+            upgrade=self.upgrade,
+            cleanup=self.cleanup,
+        )
         self._swept_ms = 0
-        self._ticked_ms: int | None = None
 
     # --- the driver's turn -----------------------------------------------------------------------------------------
 
@@ -244,7 +230,7 @@ class ManagerCore:
         while timers.changed or flow.opened or env.reported or self.directory.changed or rerouting.managers:
             changed, self.directory.changed = self.directory.changed, []
             if changed:
-                self._follow_recovery()  # first: an etcd from before it must not have anything erased
+                self.nodes.follow_recovery()  # first: an etcd from before it must not have anything erased
             for kind, name in changed:
                 self._changes[kind](name)
                 if kind != "ages":  # a store grows older with any write
@@ -291,24 +277,11 @@ class ManagerCore:
     def tick(self) -> None:
         """Sends heartbeats, drops silent nodes, ends late requests. To be called about every HEARTBEAT_INTERVAL_MS."""
         now_ms, links = self.env.now.monotonic_ms, self.env.links
-        late = self._ticked_ms is not None and now_ms - self._ticked_ms > 2 * HEARTBEAT_INTERVAL_MS
-        self._ticked_ms = now_ms
         self.etcd_split.tick()
-        self._follow_recovery()
+        self.nodes.follow_recovery()
         self.env.etcd_report = self.etcd_split.report
-        for node, link in list(links.nodes.items()):
-            if late:
-                link.heard_ms = max(link.heard_ms, now_ms - SILENCE_BOUND_MS // 2)
-            elif now_ms - link.heard_ms > SILENCE_BOUND_MS:
-                self._drop_link(node)
-                continue
-            link.round_trip.under_way += 1
-            self.env.ping(node, is_heartbeat=True)
-        for node in self._trials.failed():
-            self._drop_link(node)
-        for manager, other in links.managers.items():
-            other.round_trip.under_way += 1
-            self.env.send_to_manager(manager, ManagerPing(now_ms))
+        self.nodes.tick()
+        self.managers.tick()
         self.reach.tick()
         self.views.tick()
         self.etcd_loss.tick()
@@ -352,215 +325,6 @@ class ManagerCore:
 
     def judge(self) -> Judge:
         return Judge(self.env, self.views, self.recoveries)
-
-    # --- nodes -----------------------------------------------------------------------------------------------------
-
-    def node_up(self, node: str, welcome: Welcome) -> None:
-        fits = self.recoveries.accepts(node, welcome)
-        self._follow_recovery()
-        if not fits or not self.rollback_detector.accepts(node, welcome):
-            return
-        self._heartbeats.node_up(node, is_needed=self.reach.needs(node))
-        if self.env.links.node_probes[node].is_on_trial:
-            self._trials.begin(node, welcome)
-        else:
-            self._use_link(node, welcome)
-
-    def _drop_link(self, node: str) -> None:
-        self.node_down(node)
-        self.env.work.silent_nodes.append(node)
-
-    def _use_link(self, node: str, welcome: Welcome) -> None:
-        self.env.links.node_up(node, welcome, self.env.now.monotonic_ms)
-        self.reach.node_up()
-        self.cleanup.node_up(node)
-        self.upgrade.learn(welcome.shards_version)
-        self.env.link_events.link_up(node)
-        self._spread_link_events()
-        self.cleanup.deleted_queues.node_up(node)
-
-    def _follow_recovery(self) -> None:
-        """No link and no owner outlives a recovery, or the fence of a split. Their requests are retried."""
-        if self.recoveries.has_changed():
-            self.reach.refuses_all = bool(self.recoveries.outdated_etcd)
-            for node in [*self.env.links.nodes, *self.recoveries.parked, *self._trials.nodes]:
-                self._drop_link(node)
-            for shard in self.ownership.owners:
-                self.ownership.forget(shard)
-
-    def node_down(self, node: str) -> None:
-        self.recoveries.parked.pop(node, None)
-        self._trials.nodes.pop(node, None)
-        self._heartbeats.link_ended(self.env.links.node_probes[node])
-        if self.env.links.node_down(node):
-            self.router.askers_gone(lambda way: isinstance(way, NodeRoute) and way.node == node)
-            self.env.link_events.link_down(node)
-            self._spread_link_events()
-
-    def _spread_link_events(self) -> None:
-        self.env.idleness.note_change()
-        self.ownership.tell_a_few()
-        self.ownership.tell(self.router.busy_shards())
-
-    def node_messages(self, node: str, messages: list[ToManager]) -> None:
-        env = self.env
-        link = env.links.nodes.get(node)
-        if link is None:
-            self._from_unused_link(node, messages)
-            return
-        if not messages or type(messages[0]) is Appended or not UNASKED.issuperset(map(type, messages)):
-            link.heard_ms = env.now.monotonic_ms
-        owners = self.ownership.owners
-        for message in messages:
-            if isinstance(message, FROM_REPLICA):
-                owner = owners.get(message.shard)
-                if owner is not None:
-                    owner.receive(node, message)
-            elif isinstance(message, Pong):
-                if env.links.credits[node].answered(message, env.now.monotonic_ms, env.cpu):
-                    link.round_trip.add(env.now.monotonic_ms - message.sent_at)
-                    env.hear_clock(node, message.clock_ms, message.sent_at)
-                env.links.hear_load(node, message.load)
-                link.confirmed_ms = message.sent_at
-                self._rerouting.managers |= link.absent_since_ms.keys() & env.links.managers.keys()
-                link.faults, link.etcd_reports = message.faults, message.etcd_reports
-                if not self.rollback_detector.hear(node, link.welcome.incarnation, message):
-                    self.node_down(node)
-                    return
-                self._share_credit(node)
-                self._name_peers(node, message.damaged)
-            elif isinstance(message, Echo):
-                self._heartbeats.node_answered(node, message)
-            elif isinstance(message, Confirmed):
-                self._read_index.confirmed(node, message)
-            elif isinstance(message, Welcome):
-                self._greeted_again(node, messages)
-                return
-            else:
-                self._reported(node, message)
-
-    def _name_peers(self, node: str, shards: tuple[ShardKey, ...]) -> None:
-        for shard in shards:
-            if known := self.directory.shards.get(shard):
-                others = [replica.node for replica in known[0].replicas if replica.node != node]
-                self.env.send(node, Peers(shard, {other: self.env.address(other) or "" for other in others}))
-
-    def _from_unused_link(self, node: str, messages: list[ToManager]) -> None:
-        if node in self._trials.nodes and (passed := self._trials.hear(node, messages)):
-            self._use_link(node, passed.welcome)
-            self._reported(node, Sightings(list(passed.sightings.values())))
-        self.recoveries.hear(node, messages)
-        self._greeted_again(node, messages)
-
-    def _relayed(self, node: str, relay: Relay) -> None:
-        try:
-            messages = decode_manager_frame(relay.frame)
-        except ProtocolError:
-            self.env.work.silent_nodes.append(node)
-            return
-        if relay.is_answer:
-            for message in messages:
-                self._answered(message)
-        else:
-            self.manager_asks(NodeRoute(node, relay.manager, relay.process_id), messages)
-
-    def _share_credit(self, node: str) -> None:
-        env, credit = self.env, self.env.links.credits[node]
-        if credit.ping_is_due:
-            env.ping(node)
-        for shard in credit.turns():
-            if (owner := self.ownership.owners.get(shard)) is not None:
-                owner.use_credit(node)
-        if credit.is_stuck:
-            env.later(DISK_POLL_MS, lambda: env.ping(node) if credit.is_stuck else None)
-
-    def _reported(self, node: str, message: ToManager) -> None:
-        """The node says what it holds, or what it has heard of other managers."""
-        if isinstance(message, Completed):
-            self.router.completed(message)
-        elif isinstance(message, Sightings):
-            self._sighted(self.env.links.nodes[node], message)
-        elif isinstance(message, Relay):
-            self._relayed(node, message)
-        else:
-            self.cleanup.hear(node, message)
-
-    def _greeted_again(self, node: str, messages: list[ToManager]) -> None:
-        """After a second Welcome, the node's store has another incarnation: it counts as another store."""
-        for place, message in enumerate(messages):
-            if isinstance(message, Welcome):
-                self.node_down(node)
-                self.node_up(node, message)
-                self.node_messages(node, messages[place + 1 :])
-                return
-
-    def _sighted(self, link: NodeLink, message: Sightings) -> None:
-        for sighting in message.sightings:
-            self.env.links.sighted(link, sighting, self.env.now.monotonic_ms)
-            self._rerouting.question_manager(sighting.manager)
-            if sighting.state in {LinkState.SILENT, LinkState.CLOSED}:
-                self.env.idleness.note_change()
-            if sighting.state is LinkState.CLOSED:
-                self.manager_hung_up(NodeRoute(link.welcome.node, sighting.manager, sighting.process_id))
-        self.router.review_ways()
-
-    # --- managers --------------------------------------------------------------------------------------------------
-
-    def manager_up(self, greeting: Greeting) -> None:
-        """The link to a manager that we have dialled is up."""
-        self.env.links.manager_up(greeting, self.env.now.monotonic_ms)
-        self.router.recall(greeting.manager)
-        self._owner_search.manager_up(greeting.manager)
-
-    def manager_down(self, manager: str) -> None:
-        if self.env.links.manager_down(manager):
-            self._heartbeats.link_ended(self.env.links.manager_probes[manager])
-            self.router.recall(manager)
-
-    def manager_messages(self, manager: str, messages: list[ManagerMessage]) -> None:
-        """Answers of a manager that we have dialled."""
-        link = self.env.links.managers.get(manager)
-        if link is None:
-            return
-        link.heard_ms, link.lapsed = self.env.now.monotonic_ms, False
-        for message in messages:
-            if isinstance(message, ManagerPulse):
-                self._heartbeats.manager_answered(manager, message)
-            elif isinstance(message, ManagerPong):
-                link.load, link.view = message.load, message.view
-                self.reach.hear(manager, None if message.view is None else message.view.nodes)
-                link.round_trip.add(self.env.now.monotonic_ms - message.sent_at)
-            else:
-                self._answered(message)
-
-    def _answered(self, message: ManagerMessage) -> None:
-        if isinstance(message, Reply):
-            self.router.replied(message)
-        elif isinstance(message, Owners):
-            self._owner_search.answered(message)
-
-    def manager_asks(self, connection: ReplyTo, messages: list[ManagerMessage]) -> None:
-        """Questions of a manager that has dialled us. No messages: a part of a large frame has come."""
-        if not messages and self.env.version >= versions.CLAIMS:
-            self.env.reply(connection, ManagerPulse())
-        for message in messages:
-            if isinstance(message, Forward):
-                self.router.asked(connection, message)
-            elif isinstance(message, ManagerPulse):
-                self.env.reply(connection, message)
-            elif isinstance(message, Handoff):
-                self.handoffs.offered(message)
-            elif isinstance(message, Withdraw):
-                self.router.withdrawn(connection, message.request)
-            elif isinstance(message, WhoOwns):
-                self._owner_search.asked(connection, message)
-            elif isinstance(message, ManagerPing):
-                load = ManagerLoad(self._owner_balancer.load, dict(self.node_balance.rates.own))
-                self.env.reply(connection, ManagerPong(message.sent_at, load, self.views.own()))
-
-    def manager_hung_up(self, connection: ReplyTo) -> None:
-        """A connection has ended over which another manager asked."""
-        self.router.askers_gone(lambda way: way == connection)
 
     # --- clients ---------------------------------------------------------------------------------------------------
 
@@ -640,7 +404,7 @@ class ManagerCore:
                 self.repair.unusable(shard, event.node)
             case ReplicaForgot():
                 self.rollback_detector.forgot(event.node)
-                self.node_down(event.node)
+                self.nodes.down(event.node)
             case TombstoneMet():
                 self.cleanup.orphans.ask(shard)
 
@@ -695,7 +459,7 @@ class ManagerCore:
 
     def _version_changed(self, _: str) -> None:
         if self.upgrade.learn_from_etcd():
-            self._spread_link_events()
+            self.nodes.spread_link_events()
 
     def _readability_changed(self, key: str) -> None:
         self.env.log(ReadabilityChanged(key, self.directory.unreadable.get(key)))

@@ -161,16 +161,16 @@ class Manager(Process):
 
     def disconnected(self, link: Connection) -> None:
         if self._incoming.pop(link.number, None) is not None:
-            self.step(self.core.manager_hung_up, link.number)
+            self.step(self.core.managers.hung_up, link.number)
             return
         name = link.listener.name
         if link.welcomed and self.links.get(name) is link:
-            self.step(self.core.node_down if isinstance(link.listener, Node) else self.core.manager_down, name)
+            self.step(self.core.nodes.down if isinstance(link.listener, Node) else self.core.managers.down, name)
         self._link_ended(link)
 
     def received(self, link: Connection, messages: list[Any]) -> None:
         if link.dialler is not self:
-            self.step(self.core.manager_asks, link.number, messages)
+            self.step(self.core.managers.asks, link.number, messages)
             return
         if not link.welcomed:
             self._pauses.pop(link.listener.name, None)
@@ -183,20 +183,20 @@ class Manager(Process):
         if not link.welcomed:
             link.welcomed = True
             welcome, *messages = messages
-            self.core.node_up(link.listener.name, welcome)
+            self.core.nodes.up(link.listener.name, welcome)
             self._register_node(link.listener, welcome)
             if not messages:
                 return
-        self.core.node_messages(link.listener.name, messages)  # without messages, a part of a frame has come
+        self.core.nodes.hear(link.listener.name, messages)  # without messages, a part of a frame has come
 
     def _from_manager(self, link: Connection, messages: list[Any]) -> None:
         if not link.welcomed:
             link.welcomed = True
             greeting, *messages = messages
-            self.core.manager_up(greeting)
+            self.core.managers.up(greeting)
             if not messages:
                 return
-        self.core.manager_messages(link.listener.name, messages)
+        self.core.managers.hear(link.listener.name, messages)
 
     def _gather(self, link: Connection | None, messages: list[Any]) -> None:
         if link is not None and (link.welcomed or link.dialler is not self):

@@ -156,7 +156,7 @@ def test_an_owner_that_was_not_told_yet_counts_no_answer_of_a_new_store() -> Non
     world.run(10)
     assert manager.core.env.linked("c")
     assert leader.is_current_voter("c"), "it was not told yet"
-    manager.step(manager.core.node_messages, "c", [Appended(SHARD, leader.token, 99)])
+    manager.step(manager.core.nodes.hear, "c", [Appended(SHARD, leader.token, 99)])
     assert leader.replication.followers["c"].matched < 99
 
 

@@ -81,7 +81,7 @@ def test_an_answer_from_before_the_deletion_does_not_count() -> None:
     world.run(10)
     core = world.managers["m1"].core
     for node in "abc":
-        world.managers["m1"].step(core.node_messages, node, [Shards([])])
+        world.managers["m1"].step(core.nodes.hear, node, [Shards([])])
     world.run(4_000)
     assert tombstone_key(OTHER_ID) in world.etcd._items
     world.run(SHARD_LISTS_INTERVAL_MS)

@@ -161,7 +161,7 @@ def test_an_answer_that_was_late_is_no_step_back() -> None:
     newer = StoreAgeRecord(incarnation=old.incarnation, age=old.age + 1, written_ms=old.written_ms)
     world.put(store_age_key("b"), encode_record(newer))
     late = Pong(asked_ms, old.written_ms + MINUTE_MS, Load(), old.age, old.written_ms)
-    manager.step(manager.core.node_messages, "b", [late])
+    manager.step(manager.core.nodes.hear, "b", [late])
     assert set_back(world) == []
 
 

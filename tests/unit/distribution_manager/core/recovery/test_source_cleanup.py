@@ -80,7 +80,7 @@ def test_a_queue_that_a_restored_etcd_lacks_stays_known(world: World, same_turn:
     if same_turn:
         page = next(message for _, _, message in reversed(world.sent) if isinstance(message, Sources))
         manager.directory.snapshot(world.etcd.list_prefix(""))
-        manager.step(manager.core.node_messages, "a", [page])
+        manager.step(manager.core.nodes.hear, "a", [page])
     assert known_after(world, 6_000) == [OUTBOX]
 
 

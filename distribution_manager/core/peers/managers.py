@@ -1,0 +1,119 @@
+"""Keeps track of the links to other managers, and passes their messages to the parts that they concern.
+
+Model: a manager asks over the link that it has dialled, and answers over the connection that brought the question.
+Questions and answers may also come through a node (failover/detours.py).
+Invariant: when a link comes up or goes down, the router recalls the requests that were sent to that manager.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from distribution_manager.core.cluster.manager_messages import (
+    Forward,
+    Greeting,
+    Handoff,
+    ManagerLoad,
+    ManagerMessage,
+    ManagerPing,
+    ManagerPong,
+    ManagerPulse,
+    Owners,
+    Reply,
+    WhoOwns,
+    Withdraw,
+)
+from distribution_manager.core.environment import Environment, ReplyTo
+from distribution_manager.core.failover.heartbeats import Heartbeats
+from distribution_manager.core.failover.partition_detector import PartitionDetector
+from distribution_manager.core.health.health_reports import HealthReports
+from distribution_manager.core.health.owner_search import OwnerSearch
+from distribution_manager.core.placement.handoff import Handoffs
+from distribution_manager.core.routing.router import Router
+from shadowq.protocol import versions
+
+
+class ManagerPeers:
+    """``load``: returns this manager's load, which it tells those that ping it."""
+
+    def __init__(
+        self,
+        env: Environment,
+        router: Router,
+        *,
+        heartbeats: Heartbeats,
+        reach: PartitionDetector,
+        owner_search: OwnerSearch,
+        handoffs: Handoffs,
+        views: HealthReports,
+        load: Callable[[], ManagerLoad],
+    ) -> None:
+        self._env = env
+        self._router = router
+        self._heartbeats = heartbeats
+        self._reach = reach
+        self._owner_search = owner_search
+        self._handoffs = handoffs
+        self._views = views
+        self._load = load
+
+    def tick(self) -> None:
+        for manager, other in self._env.links.managers.items():
+            other.round_trip.under_way += 1
+            self._env.send_to_manager(manager, ManagerPing(self._env.now.monotonic_ms))
+
+    def up(self, greeting: Greeting) -> None:
+        """The link to a manager that we have dialled is up."""
+        self._env.links.manager_up(greeting, self._env.now.monotonic_ms)
+        self._router.recall(greeting.manager)
+        self._owner_search.manager_up(greeting.manager)
+
+    def down(self, manager: str) -> None:
+        if self._env.links.manager_down(manager):
+            self._heartbeats.link_ended(self._env.links.manager_probes[manager])
+            self._router.recall(manager)
+
+    def hear(self, manager: str, messages: list[ManagerMessage]) -> None:
+        """Answers of a manager that we have dialled."""
+        link = self._env.links.managers.get(manager)
+        if link is None:
+            return
+        link.heard_ms, link.lapsed = self._env.now.monotonic_ms, False
+        for message in messages:
+            if isinstance(message, ManagerPulse):
+                self._heartbeats.manager_answered(manager, message)
+            elif isinstance(message, ManagerPong):
+                link.load, link.view = message.load, message.view
+                self._reach.hear(manager, None if message.view is None else message.view.nodes)
+                link.round_trip.add(self._env.now.monotonic_ms - message.sent_at)
+            else:
+                self.answered(message)
+
+    def answered(self, message: ManagerMessage) -> None:
+        """An answer has come, over a link to its manager or through a node."""
+        if isinstance(message, Reply):
+            self._router.replied(message)
+        elif isinstance(message, Owners):
+            self._owner_search.answered(message)
+
+    def asks(self, connection: ReplyTo, messages: list[ManagerMessage]) -> None:
+        """Questions of a manager that has dialled us. No messages: a part of a large frame has come."""
+        if not messages and self._env.version >= versions.CLAIMS:
+            self._env.reply(connection, ManagerPulse())
+        for message in messages:
+            if isinstance(message, Forward):
+                self._router.asked(connection, message)
+            elif isinstance(message, ManagerPulse):
+                self._env.reply(connection, message)
+            elif isinstance(message, Handoff):
+                self._handoffs.offered(message)
+            elif isinstance(message, Withdraw):
+                self._router.withdrawn(connection, message.request)
+            elif isinstance(message, WhoOwns):
+                self._owner_search.asked(connection, message)
+            elif isinstance(message, ManagerPing):
+                self._env.reply(connection, ManagerPong(message.sent_at, self._load(), self._views.own()))
+
+    def hung_up(self, connection: ReplyTo) -> None:
+        """A connection has ended over which another manager asked."""
+        self._router.askers_gone(lambda way: way == connection)
