@@ -12,12 +12,8 @@ from collections.abc import Callable
 
 import msgspec
 
-from distribution_manager.core.cluster.manager_messages import (
-    NO_ORIGIN,
-    ManagerLoad,
-    Origin,
-)
-from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord, shard_record_key, shards_of
+from distribution_manager.core.cluster.manager_messages import NO_ORIGIN, Origin
+from distribution_manager.core.cluster.records import ManagerProcess, shard_record_key, shards_of
 from distribution_manager.core.environment import Environment, Work
 from distribution_manager.core.events import (
     OutboxRead,
@@ -46,15 +42,11 @@ from distribution_manager.core.overload.cpu_scheduler import CpuScheduler
 from distribution_manager.core.ownership import Ownership
 from distribution_manager.core.peers.managers import ManagerPeers
 from distribution_manager.core.peers.nodes import NodePeers
-from distribution_manager.core.placement.automatic_promotion import Promoter, PromotionConfig
-from distribution_manager.core.placement.default_shadow_factor import Growth
+from distribution_manager.core.placement.automatic_promotion import PromotionConfig
 from distribution_manager.core.placement.handoff import Handoffs
 from distribution_manager.core.placement.latency_report import LatencyReport
-from distribution_manager.core.placement.node_balance import NodeBalance
-from distribution_manager.core.placement.owner_balancer import OwnerBalancer
-from distribution_manager.core.placement.repair import Repair
+from distribution_manager.core.placement.placer import Placer
 from distribution_manager.core.placement.topology import Topology
-from distribution_manager.core.queue_config.schedule_attributes import SCHEDULE_PREFIX
 from distribution_manager.core.recovery.recovery_fencing import Recoveries
 from distribution_manager.core.recovery.replica_cleanup import ReplicaCleanup
 from distribution_manager.core.recovery.rollback_detector import RollbackDetector
@@ -97,7 +89,6 @@ class ManagerCore:
         "_heartbeats",
         "_latency_report",
         "_near_shards",
-        "_owner_balancer",
         "_owner_search",
         "_read_index",
         "_rerouting",
@@ -110,18 +101,15 @@ class ManagerCore:
         "env",
         "etcd_loss",
         "etcd_split",
-        "growth",
         "handoffs",
         "managers",
-        "node_balance",
         "nodes",
         "ownership",
+        "placer",
         "planner",
-        "promoter",
         "reach",
         "records_restored",
         "recoveries",
-        "repair",
         "rollback_detector",
         "router",
         "topology",
@@ -152,19 +140,15 @@ class ManagerCore:
         self.handoffs = Handoffs(env, self.ownership)
         self.views = HealthReports(env, self.router, self.ownership)
         self.etcd_loss = EtcdLoss(env, self.views, self.router, self.ownership, self.handoffs)
-        self.promoter = Promoter(env, self.ownership, self.handoffs, self.topology, config.promotion)
-        self.repair = Repair(env, self.ownership, self.topology, config.heal_after_ms)
-        self.growth = Growth(env, self.ownership, self.topology)
-        self.node_balance = NodeBalance(
+        self.placer = Placer(
             env,
             self.ownership,
+            self.handoffs,
             self.topology,
-            self.repair,
-            after_ms=config.balance_after_ms,
-            rest_ms=config.promotion.cooldown_ms,
-        )
-        self._owner_balancer = OwnerBalancer(
-            env, self.ownership, self.handoffs, shares_port=config.shares_port, moves=config.balance_after_ms > 0
+            promotion=config.promotion,
+            heal_after_ms=config.heal_after_ms,
+            balance_after_ms=config.balance_after_ms,
+            shares_port=config.shares_port,
         )
         self.planner = Planner(env, self.topology, self.handoffs)
         self._autoscaler = ShardAutoscaler(env, self.router, self.ownership, self.planner, config.promotion)
@@ -197,7 +181,7 @@ class ManagerCore:
             owner_search=self._owner_search,
             handoffs=self.handoffs,
             views=self.views,
-            load=lambda: ManagerLoad(self._owner_balancer.load, dict(self.node_balance.rates.own)),
+            placer=self.placer,
         )
         self.nodes = NodePeers(
             env,
@@ -292,13 +276,9 @@ class ManagerCore:
         self._latency_report.tick()
         self.ownership.record_claims()
         self.ownership.tell_a_few()
-        self.ownership.adopt_orphans(self._needs_owner)
+        self.ownership.adopt_orphans(self.placer.needs_owner)
         self._owner_search.tick()
-        self.promoter.tick()
-        self.repair.tick()
-        self.growth.tick()
-        self.node_balance.tick()
-        self._owner_balancer.tick()
+        self.placer.tick()
         self._autoscaler.tick()
         self._near_shards.forget()
         self.upgrade.tick()
@@ -309,15 +289,6 @@ class ManagerCore:
             self._swept_ms = now_ms
             self.router.sweep()
             self.admission.saturations.report([*self.cpu_scheduler.waits(), *self.router.flow.waits()])
-
-    def _needs_owner(self, shard: ShardKey, record: ShardRecord) -> bool:
-        drained = self.directory.region_draining(self.env.region)  # only an owner that serves can hand a shard over
-        drained = drained or self.directory.is_draining(record.primary)
-        queue = self.directory.metadata(shard)
-        if queue is not None and queue.shards > 1:
-            return True
-        has_schedule = queue is not None and any(name.startswith(SCHEDULE_PREFIX) for name in queue.attributes)
-        return drained or has_schedule or self.repair.is_needed(shard, record) or self.growth.is_due(shard, record)
 
     @property
     def registered(self) -> bool:
@@ -382,26 +353,22 @@ class ManagerCore:
         shard, leader = event.shard, owner.leader
         match event:
             case RecordIdle() if leader is not None:
-                failed = leader.failed_primary
-                if failed is not None:
-                    self.promoter.replace_primary(leader, *failed)
-                if not self.node_balance.moves.advance(leader):
-                    self.repair.advance(leader)
+                self.placer.advance(leader)
             case OutboxRead() if leader is not None:
                 deliver(self.env, self.router, self.cleanup.unlisted, leader, event)
             case Serving():
                 self.ownership.serving(shard)
-                self.repair.serving(shard, owner.record)
+                self.placer.repair.serving(shard, owner.record)
                 self.cleanup.orphans.retire(shard)
                 self._autoscaler.consider(shard)
                 self.env.wake(shard, self.env.now.monotonic_ms)
             case RecordChanged():
-                self.repair.record_changed(shard, event.record)
+                self.placer.repair.record_changed(shard, event.record)
                 self.handoffs.record_changed(shard, event.record)
             case RecordRestored():
                 self.records_restored += 1
             case ReplicaUnusable():
-                self.repair.unusable(shard, event.node)
+                self.placer.repair.unusable(shard, event.node)
             case ReplicaForgot():
                 self.rollback_detector.forgot(event.node)
                 self.nodes.down(event.node)
@@ -413,7 +380,7 @@ class ManagerCore:
         owner = self.ownership.dismiss(event.shard)
         if owner is not None:
             self.env.log(event)
-            self.repair.lost(event.shard)
+            self.placer.repair.lost(event.shard)
             self.router.lost_ms[event.shard] = self.env.now.monotonic_ms
             if self.ownership.claimant(event.shard) is not None:
                 self.router.send(event.shard, None, lambda *_: None)  # finds out whether that claim was given up

@@ -26,8 +26,8 @@ async def deprecated_families(core: ManagerCore) -> list[Family]:
             clients.add(f'{shard},region="{region}"', weight / sum(weights.values()))
         if owner.leader is not None:
             epochs.add(shard, owner.record.epoch)
-        over_ms = core.promoter.over_total_ms(owner.shard)
-        for reading in core.promoter.readings(owner.shard):
+        over_ms = core.placer.promoter.over_total_ms(owner.shard)
+        for reading in core.placer.promoter.readings(owner.shard):
             signal = f'{shard},signal="{reading.signal}"'
             loads.add(signal, reading.value)
             forecasts.add(signal, reading.forecast)

@@ -97,7 +97,7 @@ class QueueService(MessageCalls):
         given_factor = wanted_attributes.pop(SHADOW_FACTOR, None)
         shadow_factor = None if given_factor is None else int(given_factor)
         allowed_regions = region_names(wanted_attributes.get(ALLOWED_REGIONS, ""))
-        factor = self._core.growth.first_factor(allowed_regions) if shadow_factor is None else shadow_factor
+        factor = self._core.placer.growth.first_factor(allowed_regions) if shadow_factor is None else shadow_factor
         check_placement(wanted_attributes, factor, self.regions())
         now_ms = self.driver.now().clock_ms
         wanted = QueueMetadata(

@@ -131,7 +131,9 @@ class RestoreApi(Handlers):
         records.check_key("meta", queue.queue_id)
         decode_queue(meta_key(queue.queue_id), encode_record(queue))
         if queue.shadow_factor_grows:
-            return replace(queue, shadow_factor=self._core.growth.first_factor(preferences_of(queue).allowed_regions))
+            return replace(
+                queue, shadow_factor=self._core.placer.growth.first_factor(preferences_of(queue).allowed_regions)
+            )
         return queue
 
     def _place(self, queue: QueueMetadata) -> tuple[ReplicaId, ...]:

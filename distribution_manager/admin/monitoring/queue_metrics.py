@@ -160,7 +160,7 @@ class QueueMetrics:
         peaks = Family("shadowq_queue_message_rate_forecast", "gauge", "Forecast peak of a queue's send rate", _SHARD)
         models = Family("shadowq_forecast_queues", "gauge", "Busy queues, by most accurate forecast model", ["model"])
         chosen = Counter[str]()
-        async for shard, forecast in one_by_one(list(self._core.promoter.forecasts.by_shard.items())):
+        async for shard, forecast in one_by_one(list(self._core.placer.promoter.forecasts.by_shard.items())):
             if (queue := self._labels(shard)) and forecast.leader is self._core.ownership.leader(shard):
                 chosen[forecast.model] += 1
                 if len(rates.lines) < QUEUES_SHOWN_MAX:
@@ -182,7 +182,7 @@ class QueueMetrics:
         """Offers every owned queue, and returns what is summed over all of them."""
         held = missing = waiting = 0
         lags = dict.fromkeys(self._core.directory.nodes, 0)
-        repair, ownership = self._core.repair, self._core.ownership
+        repair, ownership = self._core.placer.repair, self._core.ownership
         active = self._active_owners()
         greatest.offered += len(ownership.owners) - len(active)
         async for owners in in_slices(active):
@@ -262,7 +262,7 @@ class QueueMetrics:
             leader.renew_summary()
 
     def _add_load(self, load: _Load, shard: ShardKey, queue: str) -> None:
-        promoter = self._core.promoter
+        promoter = self._core.placer.promoter
         for reading in promoter.readings(shard):
             if reading.signal in _OWN_SIGNALS:
                 labels = f'{queue},signal="{reading.signal}"'

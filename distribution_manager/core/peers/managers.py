@@ -7,13 +7,10 @@ Invariant: when a link comes up or goes down, the router recalls the requests th
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from distribution_manager.core.cluster.manager_messages import (
     Forward,
     Greeting,
     Handoff,
-    ManagerLoad,
     ManagerMessage,
     ManagerPing,
     ManagerPong,
@@ -29,13 +26,12 @@ from distribution_manager.core.failover.partition_detector import PartitionDetec
 from distribution_manager.core.health.health_reports import HealthReports
 from distribution_manager.core.health.owner_search import OwnerSearch
 from distribution_manager.core.placement.handoff import Handoffs
+from distribution_manager.core.placement.placer import Placer
 from distribution_manager.core.routing.router import Router
 from shadowq.protocol import versions
 
 
 class ManagerPeers:
-    """``load``: returns this manager's load, which it tells those that ping it."""
-
     def __init__(
         self,
         env: Environment,
@@ -46,7 +42,7 @@ class ManagerPeers:
         owner_search: OwnerSearch,
         handoffs: Handoffs,
         views: HealthReports,
-        load: Callable[[], ManagerLoad],
+        placer: Placer,
     ) -> None:
         self._env = env
         self._router = router
@@ -55,7 +51,7 @@ class ManagerPeers:
         self._owner_search = owner_search
         self._handoffs = handoffs
         self._views = views
-        self._load = load
+        self._placer = placer
 
     def tick(self) -> None:
         for manager, other in self._env.links.managers.items():
@@ -112,7 +108,7 @@ class ManagerPeers:
             elif isinstance(message, WhoOwns):
                 self._owner_search.asked(connection, message)
             elif isinstance(message, ManagerPing):
-                self._env.reply(connection, ManagerPong(message.sent_at, self._load(), self._views.own()))
+                self._env.reply(connection, ManagerPong(message.sent_at, self._placer.load(), self._views.own()))
 
     def hung_up(self, connection: ReplyTo) -> None:
         """A connection has ended over which another manager asked."""

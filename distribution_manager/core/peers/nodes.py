@@ -13,9 +13,7 @@ from typing import get_args
 
 from distribution_manager.core.cluster.failure_detector import NodeLink
 from distribution_manager.core.cluster.link_credit import DISK_POLL_MS
-from distribution_manager.core.cluster.manager_messages import (
-    decode_manager_frame,
-)
+from distribution_manager.core.cluster.manager_messages import decode_manager_frame
 from distribution_manager.core.environment import Environment, NodeRoute
 from distribution_manager.core.failover.heartbeats import Heartbeats
 from distribution_manager.core.failover.link_trials import LinkTrials
@@ -86,7 +84,7 @@ class NodePeers:
         self._trials = LinkTrials(env, heartbeats)
         self._ticked_ms: int | None = None
 
-    # --- links -------------------------------------------------------------------------------------------------------
+    # --- links -----------------------------------------------------------------------------------------------------
 
     def tick(self) -> None:
         """Pings the nodes and drops the silent ones. After a late tick, the silence may be this manager's fault."""
@@ -151,7 +149,7 @@ class NodePeers:
         self._ownership.tell_a_few()
         self._ownership.tell(self._router.busy_shards())
 
-    # --- messages ----------------------------------------------------------------------------------------------------
+    # --- messages --------------------------------------------------------------------------------------------------
 
     def hear(self, node: str, messages: list[ToManager]) -> None:
         env = self._env

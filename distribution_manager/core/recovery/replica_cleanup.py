@@ -15,12 +15,7 @@ from distribution_manager.core.recovery.replica_inventory import ReplicaInventor
 from distribution_manager.core.recovery.source_cleanup import SourceCleanup
 from distribution_manager.core.recovery.stale_queue_records import INSPECT_REQUEST, QueueRecords
 from distribution_manager.core.recovery.unlisted_queues import UnlistedQueues
-from shadowq.protocol.node_messages import (
-    Inspected,
-    Shards,
-    Sources,
-    ToManager,
-)
+from shadowq.protocol.node_messages import Inspected, Shards, Sources, ToManager
 
 
 class ReplicaCleanup:

@@ -79,7 +79,7 @@ def test_every_replica_moves_before_the_old_one_leaves(name: str, key_of: Callab
     world.crash(name)
     world.tell("after", manager="m2")
     for core in (manager.core for manager in world.managers.values()):
-        assert not any(core.repair.missing(leader.shard, leader.record) for leader in core.ownership.leaders())
+        assert not any(core.placer.repair.missing(leader.shard, leader.record) for leader in core.ownership.leaders())
 
 
 def test_a_region_is_not_evacuated_while_it_holds_a_queue_that_etcd_lacks() -> None:

@@ -265,7 +265,7 @@ def test_a_restored_etcd_names_only_nodes_that_the_shard_has_left(case: str) -> 
     for _ in range(2):
         world.add_queue()
     backup, first_record = world.etcd.backup(), world.record_of(world.shards[0])
-    world.managers["m1"].core.node_balance._some_shards = lambda: world.shards[:1]  # type: ignore[method-assign]
+    world.managers["m1"].core.placer.node_balance._some_shards = lambda: world.shards[:1]  # type: ignore[method-assign]
     world.wait(lambda: world.nodes_of(world.shards[0]) == "a2 b2 c2")
     world.check_messages()
     world.balance_after_ms = 0
@@ -335,7 +335,7 @@ def test_a_gap_that_no_shard_can_narrow_costs_the_same_with_many_queues() -> Non
         world.add_node("a2", "a")
         world.crash("c")
         world.run(2 * AFTER_MS)
-        return lines_run(world.managers["m1"].core.node_balance.tick)
+        return lines_run(world.managers["m1"].core.placer.node_balance.tick)
 
     assert 0 < cost(500) < 1.5 * cost(100)
 

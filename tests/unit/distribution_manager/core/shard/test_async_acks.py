@@ -126,7 +126,7 @@ def test_a_node_that_may_not_have_joined_acknowledges_nothing() -> None:
     world = CrowdedWorld()
     shard = [world.add_queue(Acknowledge="first") for _ in range(2)][-1]
     world.add_node("a2", "a")
-    world.wait(lambda: shard in world.managers["m1"].core.node_balance.moves.under_way, step_ms=1)
+    world.wait(lambda: shard in world.managers["m1"].core.placer.node_balance.moves.under_way, step_ms=1)
     world.wait(lambda: world.record_of(shard).learner, step_ms=1)
     world.loses = lambda source, target, message: (source, target) == ("m1", "etcd")
     world.wait(lambda: len(world.managers["m1"].leader(shard).replication.voters.sets) == 2)
