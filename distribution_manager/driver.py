@@ -13,7 +13,7 @@ import logging
 import secrets
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextvars import Context, ContextVar
 from functools import partial
 
@@ -22,6 +22,7 @@ import msgspec
 from distribution_manager.coordination.interface import Coordination, key_prefix
 from distribution_manager.coordination.write_fences import transact_fenced
 from distribution_manager.core.cluster.manager_messages import NO_ORIGIN, Greeting, ManagerMessage, Origin, Verdict
+from distribution_manager.core.cluster.records import ManagerProcess, QueueMetadata, ShardRecord
 from distribution_manager.core.cluster.transactions import Change, Outcome, Snapshot, Transaction
 from distribution_manager.core.environment import Work
 from distribution_manager.core.events import Event
@@ -29,8 +30,11 @@ from distribution_manager.core.limits import ENTRY_FULL_OPERATIONS
 from distribution_manager.core.manager import CoreConfig, ManagerCore
 from distribution_manager.core.overload.cpu_scheduler import OnTurn, Ticket
 from distribution_manager.core.overload.fair_queue import FlowId, Waiter
+from distribution_manager.core.placement.placement import Placement, placements
+from distribution_manager.core.placement.queue_preferences import preferences_of
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.sharding.queue_poll import QueuePoll
+from distribution_manager.core_views import ClusterView, ReachView
 from distribution_manager.event_log import log_event
 from distribution_manager.later import Later
 from distribution_manager.links.interface import LinkEvents, Links
@@ -39,7 +43,7 @@ from shadowq.protocol.commands import Command, Receive, Result, ShardKey, Summar
 from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
 from shadowq.protocol.ids import SESSION_BITS
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
-from shadowq.protocol.node_messages import Hello, Inspected, ToManager, Welcome
+from shadowq.protocol.node_messages import Hello, Inspected, Token, ToManager, Welcome
 from shadowq.protocol.saturation import Bottleneck
 from shadowq.protocol.versions import NEWEST, OLDEST
 from shadowq.runtime.background_tasks import BackgroundTasks
@@ -95,6 +99,11 @@ class ManagerDriver:
         clock: Clock | None = None,
     ) -> None:
         self.core = ManagerCore(config, self.random_bits)
+        """For wiring, administration and monitoring. Code that serves clients uses the driver's own names."""
+        self.directory = self.core.directory
+        self.cpu_scheduler = self.core.cpu_scheduler
+        self.cluster: ClusterView = self.core.env
+        self.reach: ReachView = self.core.reach
         self.key_prefix = key_prefix(cluster)
         self.links = links
         links.open(
@@ -233,6 +242,58 @@ class ManagerDriver:
         if self._introduced.get(node) != address:
             self._introduced[node] = address
             self._update_links()
+
+    # --- what front ends and the queue service ask -----------------------------------------------------------------
+
+    @property
+    def outdated_etcd(self) -> str:
+        """Why this manager must not use its etcd; "" if it may."""
+        return self.core.recoveries.outdated_etcd
+
+    @property
+    def open_requests(self) -> int:
+        return self.core.router.open_requests
+
+    def serves(self, shard: ShardKey) -> bool:
+        """Whether this manager owns the shard and has finished its takeover."""
+        return self.core.ownership.leader(shard) is not None
+
+    def is_unavailable(self, shard: ShardKey) -> bool:
+        return self.core.judge().shard(shard).state == "unavailable"
+
+    def replica_addresses(self, shard: ShardKey) -> list[str]:
+        """The addresses of the linked nodes that hold the shard, the nearest first."""
+        env, known = self.core.env, self.directory.shards.get(shard)
+        nodes = [replica.node for replica in known[0].replicas if env.linked(replica.node)] if known else []
+        return list(filter(None, map(env.address, sorted(nodes, key=env.distance_ms))))
+
+    def take_if_due(self, shard: ShardKey) -> None:
+        """Begins a takeover if the shard needs an owner, and it is this manager's turn."""
+        self.enter()
+        if shard not in self.core.ownership.owners:
+            self.core.ownership.take_if_due(shard)
+
+    def first_shadow_factor(self, allowed_regions: Collection[str]) -> int:
+        """For a new queue that names none. ``allowed_regions``: empty allows all."""
+        return self.core.placer.growth.first_factor(allowed_regions)
+
+    def first_placement(self, queue: QueueMetadata) -> Placement:
+        """Where the replicas of a new queue go, for clients in this region. Raises NotEnoughRegionsError."""
+        topology, clients = self.core.topology, {self.core.env.region: 1.0}
+        count, preferences = 1 + queue.shadow_factor, preferences_of(queue)
+        return placements(topology.sites(), count, topology, clients, preferences=preferences)[0]
+
+    def plan_queue(
+        self, queue: QueueMetadata, home: Placement
+    ) -> tuple[ManagerProcess, QueueMetadata, list[ShardRecord]]:
+        """Returns a new queue's first owner, the queue with its layout, and the records of its further shards."""
+        # An owner far from its primary would promote a nearer replica: see Results.next_primary.
+        owner = self.core.handoffs.first_owner(queue.queue_id, home.sites[0].region) or self.cluster.me
+        return owner, *self.core.planner.new_queue(queue, home.replicas, owner)
+
+    def lock_granted(self, shard: ShardKey, token: Token) -> None:
+        """A transaction has created the shard with this manager as its owner, so it need not take the lock."""
+        self.core.ownership.granted(shard, token)
 
     # --- turns -----------------------------------------------------------------------------------------------------
 

@@ -134,7 +134,7 @@ class Manager:
         self.coordination = EtcdCoordination(
             _etcd_settings(config),
             lambda: self.driver.core.env.idleness.is_idle,
-            lambda: bool(self.driver.core.recoveries.outdated_etcd),
+            lambda: bool(self.driver.outdated_etcd),
         )
         self.records = EncryptedEtcd(self.coordination, read_cipher(config))
         self._watch_etcd_credentials()
@@ -395,7 +395,7 @@ class Manager:
         config = self.config
         self._stream_servers: list[GrpcServer | WebSocketServer] = []
         if config.grpc_listen is not None:
-            load = LoadMeter(self.metrics.request_totals, lambda: self.driver.core.router.open_requests)
+            load = LoadMeter(self.metrics.request_totals, lambda: self.driver.open_requests)
             grpc = GrpcServer(
                 gate,
                 self.clients.bounds.connections_max,
@@ -438,7 +438,7 @@ class Manager:
         """Raises ConfigError."""
         if not self.config.require_auth:
             return None
-        find_record = self.driver.core.directory.access_key if self.keys_file is None else self.keys_file.find
+        find_record = self.driver.directory.access_key if self.keys_file is None else self.keys_file.find
         return make_key_ring(self.config, find_record)
 
     def _link_settings(self, secret: ClusterSecret) -> LinkSettings:
@@ -499,7 +499,7 @@ class Manager:
             "endpoint": ",".join(str(endpoint) for endpoint in self.config.etcd),
             "healthy": healthy,
             "state": "up" if healthy else "unreachable",
-            "age_s": 0 if healthy else max(1, round(self.driver.core.directory.age_ms / 1000)),
+            "age_s": 0 if healthy else max(1, round(self.driver.directory.age_ms / 1000)),
         }
 
 
@@ -586,7 +586,7 @@ async def run_manager(config: ManagerConfig) -> bool:
     # before the start, which may take long: without a handler, SIGHUP ends the process
     loop.add_signal_handler(signal.SIGHUP, manager.files.reload)
     await manager.start()
-    gc_pauses = GcPauses(shards=lambda: len(manager.driver.core.directory.shards))
+    gc_pauses = GcPauses(shards=lambda: len(manager.driver.directory.shards))
     gc_pauses.start()
     manager.driver.on_crowded = gc_pauses.postpone
     stopping, failed = asyncio.Event(), asyncio.Event()

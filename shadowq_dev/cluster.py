@@ -102,7 +102,7 @@ class Cluster:
 
     @property
     def open_requests(self) -> bool:
-        return bool(self.manager.core.router.open_requests)
+        return bool(self.manager.open_requests)
 
     def _log(self, event: Event) -> None:
         """Queues may ask for shadows that they cannot have here. That is no news."""

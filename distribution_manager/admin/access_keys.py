@@ -48,7 +48,7 @@ class AccessKeysApi:
     in_file: Callable[[str], object] = lambda _: None
 
     def __post_init__(self) -> None:
-        self._directory = self.driver.core.directory
+        self._directory = self.driver.directory
 
     @handles(routes.KEYS)
     async def _list(self, _: Call[Empty]) -> KeyList:
@@ -68,7 +68,7 @@ class AccessKeysApi:
         check_record(record)
         name, secret = record.access_key_id, record.secret
         if self.cipher is not None:
-            sealed = self.cipher.seal(name, secret, self.driver.core.env.version)
+            sealed = self.cipher.seal(name, secret, self.driver.cluster.version)
             record = msgspec.structs.replace(record, secret="", sealed=sealed)
         key = access_key_key(name)
         outcome = await self.driver.transact(

@@ -77,7 +77,7 @@ class _Granted(msgspec.Struct, omit_defaults=True):
 class Operators:
     def __init__(self, driver: ManagerDriver, secret: ClusterSecret) -> None:
         self._driver = driver
-        self._directory = driver.core.directory
+        self._directory = driver.directory
         self._secret = secret
         self._connections: list[asyncio.Transport] = []
         self._logged_minute: dict[tuple[str, str | None, str], float] = {}

@@ -87,7 +87,7 @@ class Console:
         self, config: ManagerConfig, driver: ManagerDriver, secret: ClusterSecret, admin: web.Application
     ) -> None:
         self._config = config
-        self._directory = driver.core.directory
+        self._directory = driver.directory
         self._sessions = Sessions(driver, secret)
         self._cookie = f"shadowq-{config.cluster}"
         self._files = {f"/{one.relative_to(STATIC)}": _File(one) for one in STATIC.rglob("*") if one.suffix in _TYPES}

@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from distribution_manager.access.principals import INTERNAL
 from distribution_manager.core.cluster.records import QueueMetadata, number_of
 from distribution_manager.core.limits import MESSAGES_PER_ACCEPT_MAX, OUTBOX_PAUSE_MS
-from distribution_manager.core.manager import ManagerCore
+from distribution_manager.driver import ManagerDriver
 from distribution_manager.queues.errors import InvalidMessageError, OperationRefusedError, QueueUnavailableError
 from distribution_manager.queues.option_validation import NEEDS_UPGRADE
 from distribution_manager.queues.results import RefusalReason
@@ -77,8 +77,8 @@ class Step(msgspec.Struct):
 class MessageBrowser:
     """The methods raise what those of QueueService do, and InvalidMessageError before the upgrade to release 0.2."""
 
-    def __init__(self, core: ManagerCore, queues: QueueService, peers: PeerHttp) -> None:
-        self._core = core
+    def __init__(self, driver: ManagerDriver, queues: QueueService, peers: PeerHttp) -> None:
+        self._driver = driver
         self._queues = queues
         self._peers = peers
 
@@ -167,7 +167,7 @@ class MessageBrowser:
 
     async def _begin(self, queue: QueueMetadata, cursor: Cursor) -> tuple[dict[int, int], Step]:
         """Also returns the newest entry of each shard, by its number."""
-        if self._core.env.version < versions.TASKS:
+        if self._driver.cluster.version < versions.TASKS:
             raise InvalidMessageError(NEEDS_UPGRADE)
         summaries = await self._queues.summarize_all(queue)
         seqs = {number_of(shard): summary.seq for shard, summary in summaries.items()}
@@ -176,11 +176,9 @@ class MessageBrowser:
 
     async def _ask(self, queue: QueueMetadata, asked: Browse) -> Browsed:
         """The nearest replica that is up to date answers."""
-        shard, env = queue.shard(asked.cursor.shard), self._core.env
-        known = env.directory.shards.get(shard)
-        nodes = [replica.node for replica in known[0].replicas if env.linked(replica.node)] if known else []
+        shard = queue.shard(asked.cursor.shard)
         path, question = f"/replica/{shard}/browse", encode(asked)
-        for address in filter(None, map(env.address, sorted(nodes, key=env.distance_ms))):
+        for address in self._driver.replica_addresses(shard):
             with contextlib.suppress(OSError):
                 status, answer = await self._peers.ask(address, "POST", path, NODE_SECONDS_MAX, body=question)
                 if status == HTTPStatus.OK:

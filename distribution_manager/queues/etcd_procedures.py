@@ -42,7 +42,7 @@ class Procedures:
 
         Raises QueueUnavailableError, and the procedure's own errors.
         """
-        if (cut_off := self._driver.core.reach.cut_off) and not self._coordination.healthy:
+        if (cut_off := self._driver.reach.cut_off) and not self._coordination.healthy:
             raise QueueUnavailableError(f"etcd is unreachable; this manager is cut off: {cut_off}")
         try:
             return await _RETRIED(self._run_once, begin)
@@ -70,9 +70,9 @@ class Procedures:
         Raises QueueUnavailableError, OutcomeUnknownError.
         """
         try:
-            outcome = await transact_fenced(self._coordination, self._driver.core.directory, transaction)
+            outcome = await transact_fenced(self._coordination, self._driver.directory, transaction)
         except RejectedError as error:
             raise QueueUnavailableError(f"etcd: {error}") from error
         self._driver.enter()
-        self._driver.core.directory.outcome(outcome)
+        self._driver.directory.outcome(outcome)
         return outcome

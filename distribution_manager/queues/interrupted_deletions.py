@@ -26,7 +26,7 @@ log = logging.getLogger(__name__)
 
 class DeletionRecovery:
     def __init__(self, driver: ManagerDriver, queues: QueueService) -> None:
-        self._core = driver.core
+        self._driver = driver
         self._queues = queues
 
     async def run(self) -> None:
@@ -43,8 +43,8 @@ class DeletionRecovery:
 
     def _sealed(self) -> list[QueueMetadata]:
         """The queues of which this manager owns a sealed shard. Leaves out shards whose record cannot be read."""
-        directory = self._core.directory
-        found = (directory.metadata(shard) for shard in self._core.env.sealed if shard in directory.shards)
+        directory = self._driver.directory
+        found = (directory.metadata(shard) for shard in self._driver.cluster.sealed if shard in directory.shards)
         return [queue for queue in found if queue is not None]
 
     async def _delete(self, queue: QueueMetadata) -> None:

@@ -98,7 +98,7 @@ _Poll = Callable[[ShardKey, Receive, int, str], Later[Answer]]
 class MessageCalls(QueueFinder):
     def __init__(self, driver: ManagerDriver, coordination: Coordination, access: AccessControl) -> None:
         super().__init__(driver, coordination, access)
-        self._core = driver.core
+        self._cluster = driver.cluster
         self._task_checks = TaskChecks(driver, access, self.find_queue)
         self.refused_attempts = RefusedAttempts()
         self._recent_sends = ResendDetector()
@@ -151,7 +151,7 @@ class MessageCalls(QueueFinder):
         self, kind: type[Send], queue: QueueMetadata, messages: list[Content], invocation: Invocation
     ) -> Send:
         """A FIFO queue knows a retry by its deduplication ids. Raises OperationRefusedError to split a bundle up."""
-        (calls, attempt), version = invocation, self._core.env.version
+        (calls, attempt), version = invocation, self._cluster.version
         if not calls or queue.fifo or version < versions.CLIENT_RETRIES:
             return kind(messages)
         if queue.shards > 1 or version < versions.CALLS_RUN_ONCE:  # no single shard would notice a resend
@@ -211,7 +211,7 @@ class MessageCalls(QueueFinder):
                     return sent_messages(0, 0, entries, earlier, queue.home, fifo=False)
         if not command.messages:
             return []
-        if any(failed) and is_one_call and self._core.env.version >= versions.CALLS_RUN_ONCE:
+        if any(failed) and is_one_call and self._cluster.version >= versions.CALLS_RUN_ONCE:
             command = replace(command, skipped=tuple(place for place, has_failed in enumerate(failed) if has_failed))
         elif any(failed):
             command = replace(command, calls=without(command.calls, failed))
@@ -271,8 +271,8 @@ class MessageCalls(QueueFinder):
         consumer = f"{principal.access_key_id}@{client}".strip("@") if STATUS_RETENTION in queue.attributes else ""
         if as_loan and self.lends:
             consumer = BORROWER
-        call, attempt = invocation if self._core.env.version >= versions.CLIENT_RETRIES else NO_INVOCATION
-        if attempt == UNNUMBERED and self._core.env.version < versions.CALLS_RUN_ONCE:
+        call, attempt = invocation if self._cluster.version >= versions.CLIENT_RETRIES else NO_INVOCATION
+        if attempt == UNNUMBERED and self._cluster.version < versions.CALLS_RUN_ONCE:
             attempt = FIRST_ATTEMPT
         wanted = 0 if only_again else max_messages
         command = Receive(wanted, visibility_timeout_ms, attempt_id, consumer=consumer, calls=call, attempt=attempt)
@@ -366,13 +366,13 @@ class MessageCalls(QueueFinder):
             await together(self._fence(queue, shard, invocation, principal) for shard in shards)
             return await self._use_receipts(queue, receipts, command, principal)
 
-        if invocation[0] and versions.CLIENT_RETRIES <= self._core.env.version < versions.CALLS_RUN_ONCE:
+        if invocation[0] and versions.CLIENT_RETRIES <= self._cluster.version < versions.CALLS_RUN_ONCE:
             return Later.of(fence_and_change())
         return self._use_receipts(queue, receipts, command, principal)
 
     def _recorded(self, invocation: Invocation) -> bytes:
         """The fingerprint under which a change is recorded, so that it is made once. Empty: it is not recorded."""
-        return invocation[0] if self._core.env.version >= versions.CALLS_RUN_ONCE else b""
+        return invocation[0] if self._cluster.version >= versions.CALLS_RUN_ONCE else b""
 
     async def _fence(self, queue: QueueMetadata, shard: ShardKey, invocation: Invocation, principal: Principal) -> bool:
         """Raises OperationRefusedError if a later attempt came first. Returns whether the shard has recorded the call.
@@ -439,7 +439,7 @@ class MessageCalls(QueueFinder):
         """Keeps, retries or fails each message, unless another receive has got it. Otherwise like ``delete``."""
         self.check_upgraded()
         check_task_texts([report.text for report in reports])
-        if self._core.env.version < versions.TASK_FAILURES:
+        if self._cluster.version < versions.TASK_FAILURES:
             reports = [WorkReport(report.course, report.ms, report.text) for report in reports]
 
         def command(places: list[int], handles: list[Handle]) -> Report:
@@ -465,18 +465,18 @@ class MessageCalls(QueueFinder):
 
     @property
     def knows_retries(self) -> bool:
-        return self._core.env.version >= versions.CLIENT_RETRIES
+        return self._cluster.version >= versions.CLIENT_RETRIES
 
     @property
     def lends(self) -> bool:
-        return self._core.env.version >= versions.LOANS
+        return self._cluster.version >= versions.LOANS
 
     @property
     def unix_ms(self) -> int:
         return self.driver.now().clock_ms
 
     def check_upgraded(self) -> None:
-        if self._core.env.version < versions.TASKS:
+        if self._cluster.version < versions.TASKS:
             raise InvalidMessageError(NEEDS_UPGRADE)
 
     async def cancel(
@@ -494,7 +494,7 @@ class MessageCalls(QueueFinder):
         """
         cancel = partial(
             Cancel,
-            running=running and self._core.env.version >= versions.CANCEL_RUNNING,
+            running=running and self._cluster.version >= versions.CANCEL_RUNNING,
             call=self._recorded(invocation),
         )
         self.check_upgraded()

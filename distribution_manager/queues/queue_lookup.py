@@ -36,8 +36,8 @@ class QueueFinder(ShardCalls):
         """
         if not self._directory.synchronized:
             raise QueueUnavailableError("This manager has not read etcd yet; retry the request.")
-        if self.driver.core.reach.refuses_all:
-            raise QueueUnavailableError(self.driver.core.recoveries.outdated_etcd)
+        if self.driver.reach.refuses_all:
+            raise QueueUnavailableError(self.driver.outdated_etcd)
 
     def open_known_queue(
         self, name: str, action: str, principal: Principal, conditions: Mapping[str, str]

@@ -47,7 +47,7 @@ log = logging.getLogger(__name__)
 class RedriveRunner:
     def __init__(self, driver: ManagerDriver, queues: QueueService) -> None:
         self._driver = driver
-        self._core = driver.core
+        self._directory = driver.directory
         self._queues = queues
         self._loop = asyncio.get_running_loop()
         self._running: dict[str, asyncio.Task[None]] = {}
@@ -65,7 +65,7 @@ class RedriveRunner:
             await asyncio.gather(*self._running.values(), return_exceptions=True)
 
     def _scan(self) -> None:
-        directory = self._core.directory
+        directory = self._directory
         for queue_id, tasks in list(directory.redrives.items()):
             if queue_id in self._running:
                 continue
@@ -73,12 +73,10 @@ class RedriveRunner:
             if queue is None and queue_id in directory.tombstones:
                 self._begin(queue_id, self._queues.forget_redrives(queue_id))
             elif queue is not None and task is not None:
-                if self._owns(queue):
+                if self._driver.serves(queue.home):
                     self._begin(queue_id, _RedriveRun(self, self._queues, queue, task).run())
                 else:
-                    self._driver.enter()
-                    if queue.home not in self._core.ownership.owners:
-                        self._core.ownership.take_if_due(queue.home)
+                    self._driver.take_if_due(queue.home)
 
     def _begin(self, queue_id: str, work: Any) -> None:
         task = self._running[queue_id] = self._loop.create_task(work)
@@ -92,23 +90,18 @@ class RedriveRunner:
         elif error is not None:
             log.error("the message move task of queue %s failed here", queue_id, exc_info=error)
 
-    def _owns(self, queue: QueueMetadata) -> bool:
-        return self._core.ownership.leader(queue.home) is not None
-
     def owned_task(self, queue: QueueMetadata, task_id: str) -> RedriveTask | None:
         """The task as it is now. None if it has ended, or if another manager owns the queue."""
-        tasks = self._core.directory.redrives.get(queue.queue_id)
+        tasks = self._directory.redrives.get(queue.queue_id)
         task = None if tasks is None else tasks.find(task_id)
-        return task if task is not None and task.active and self._owns(queue) else None
+        return task if task is not None and task.active and self._driver.serves(queue.home) else None
 
     def exists(self, queue_name: str) -> bool:
-        return (
-            queue_name in self._core.directory.unreadable_queues() or self._core.directory.queue(queue_name) is not None
-        )
+        return queue_name in self._directory.unreadable_queues() or self._directory.queue(queue_name) is not None
 
     def any_unreadable(self) -> bool:
         """Whether etcd has a queue whose records cannot be read. Undelivered messages may be for such a queue."""
-        return bool(self._core.directory.unreadable_queues())
+        return bool(self._directory.unreadable_queues())
 
 
 class _RedriveRun:

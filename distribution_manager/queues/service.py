@@ -22,8 +22,7 @@ from distribution_manager.core.cluster.transactions import Remove, Transaction
 from distribution_manager.core.metadata import idempotent_changes, queue_transactions, redrive_tasks
 from distribution_manager.core.metadata.idempotent_changes import DoneAlreadyError
 from distribution_manager.core.metadata.redrive_tasks import RedriveTask
-from distribution_manager.core.placement.placement import NotEnoughRegionsError, Placement, placements
-from distribution_manager.core.placement.queue_preferences import preferences_of
+from distribution_manager.core.placement.placement import NotEnoughRegionsError, Placement
 from distribution_manager.core.queue_config.queue_attributes import (
     ALLOWED_REGIONS,
     SHADOW_FACTOR,
@@ -97,7 +96,7 @@ class QueueService(MessageCalls):
         given_factor = wanted_attributes.pop(SHADOW_FACTOR, None)
         shadow_factor = None if given_factor is None else int(given_factor)
         allowed_regions = region_names(wanted_attributes.get(ALLOWED_REGIONS, ""))
-        factor = self._core.placer.growth.first_factor(allowed_regions) if shadow_factor is None else shadow_factor
+        factor = self.driver.first_shadow_factor(allowed_regions) if shadow_factor is None else shadow_factor
         check_placement(wanted_attributes, factor, self.regions())
         now_ms = self.driver.now().clock_ms
         wanted = QueueMetadata(
@@ -108,16 +107,14 @@ class QueueService(MessageCalls):
             created_ms=now_ms,
             modified_ms=now_ms,
             shadow_factor=factor,
-            shadow_factor_grows=shadow_factor is None and self._core.env.version >= versions.GROWING_SHADOW_FACTOR,
+            shadow_factor_grows=shadow_factor is None and self._cluster.version >= versions.GROWING_SHADOW_FACTOR,
         )
         check_growth(None, wanted)
         await self._task_checks.attributes(name, {}, wanted_attributes, asker)
         await self._check_dead_letter_queue(name, wanted_attributes.get("RedrivePolicy", ""))
         best = self.first_placement(wanted)
         attempt = self.driver.random_bits()
-        # an owner far from its primary would promote a nearer replica: see Results.next_primary
-        owner = self._core.handoffs.first_owner(wanted.queue_id, best.sites[0].region) or self._core.env.me
-        wanted, others = self._core.planner.new_queue(wanted, best.replicas, owner)
+        owner, wanted, others = self.driver.plan_queue(wanted, best)
         if reason := conflict(wanted):
             raise InvalidAttributeError("", reason)
         try:
@@ -141,8 +138,8 @@ class QueueService(MessageCalls):
         if created.record is None:
             if invocation[1] != FIRST_ATTEMPT:  # so programs that declare their queues cost no write
                 await self._record_unchanged(invocation)
-        elif owner == self._core.env.me:
-            self._core.ownership.granted(wanted.home, created.record.token)
+        elif owner == self._cluster.me:
+            self.driver.lock_granted(wanted.home, created.record.token)
         if others or schedules_of(wanted_attributes):  # a shard gets its owner and its log at its first use
             await self.summarize_all(created.metadata)
         return created.metadata
@@ -163,7 +160,7 @@ class QueueService(MessageCalls):
 
     def _check_upgraded_for(self, attributes: Mapping[str, str | None]) -> None:
         for name in SHARD_ATTRIBUTES:
-            if attributes.get(name) and self._core.env.version < versions.SHARDED_QUEUES:
+            if attributes.get(name) and self._cluster.version < versions.SHARDED_QUEUES:
                 raise InvalidAttributeError(name, NEEDS_UPGRADE)
 
     def _check_policy(self, name: str, policy: str | None) -> None:
@@ -172,20 +169,14 @@ class QueueService(MessageCalls):
         queue = self._directory.queue(name)
         stored = "" if queue is None else queue.attributes.get("Policy", "")
         try:
-            self.access.check_enforceable(name, policy, stored, self._core.env.version)
+            self.access.check_enforceable(name, policy, stored, self._cluster.version)
         except PolicyError as error:
             raise InvalidAttributeError("Policy", str(error)) from None
 
     def first_placement(self, queue: QueueMetadata) -> Placement:
         """Where the replicas of a new queue go. Raises QueueUnavailableError if there are too few regions."""
         try:
-            return placements(
-                self._core.topology.sites(),
-                1 + queue.shadow_factor,
-                self._core.topology,
-                {self._core.env.region: 1.0},
-                preferences=preferences_of(queue),
-            )[0]
+            return self.driver.first_placement(queue)
         except NotEnoughRegionsError as error:
             raise QueueUnavailableError(str(error)) from error
 
@@ -216,7 +207,7 @@ class QueueService(MessageCalls):
         given = attributes_in(set_tags) | given
         removed_tags = [key for key, value in tags.items() if value is None]
         changes = {**attributes_without(removed_tags, queue.tags), **given, **implied_by(given, queue.attributes)}
-        if self._core.judge().shard(queue.home).state != "unavailable":  # etcd takes tags and policies in an outage
+        if not self.driver.is_unavailable(queue.home):  # etcd takes tags and policies in an outage
             await self._fence(queue, queue.home, invocation, principal)
         if not changes and not tags:
             await self._record_unchanged(invocation)
@@ -231,7 +222,7 @@ class QueueService(MessageCalls):
         if given.keys() & TAGS.values():
             check_changed_placement(queue, given, self.regions())
         grows = (
-            self._core.env.version >= versions.GROWING_SHADOW_FACTOR
+            self._cluster.version >= versions.GROWING_SHADOW_FACTOR
             and SHADOW_FACTOR in changes
             and changes[SHADOW_FACTOR] is None
         )
@@ -274,7 +265,7 @@ class QueueService(MessageCalls):
 
         The question also gives the queue an owner, which then puts the newest record back.
         """
-        if self._core.env.version < versions.LOGGED_QUEUE_RECORDS:
+        if self._cluster.version < versions.LOGGED_QUEUE_RECORDS:
             return 0  # logs lack the record, so nobody could put it back
         return (await self.summarize(queue, queue.home)).settings_version
 
@@ -305,7 +296,7 @@ class QueueService(MessageCalls):
         A shard without a quorum cannot be sealed, and is deleted all the same. If another manager can still reach
         one, it serves until it hears from etcd.
         """
-        if outdated := self._core.recoveries.outdated_etcd:
+        if outdated := self.driver.outdated_etcd:
             raise QueueUnavailableError(outdated)
         for shard in queue.shard_keys:
             self._directory.check(shard_record_key(shard))  # begin no deletion that cannot be finished

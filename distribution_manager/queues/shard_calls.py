@@ -39,7 +39,7 @@ T = TypeVar("T")
 class ShardCalls:
     def __init__(self, driver: ManagerDriver, coordination: Coordination) -> None:
         self.driver = driver
-        self._directory = driver.core.directory
+        self._directory = driver.directory
         self._etcd = Procedures(driver, coordination)
 
     async def read_queue(self, name: str) -> QueueMetadata | None:
@@ -101,9 +101,9 @@ class ShardCalls:
         if verdict is Verdict.GONE:
             raise NoSuchQueueError(queue.name)
         self._directory.check(shard_record_key(shard))
-        if outdated := self.driver.core.recoveries.outdated_etcd:
+        if outdated := self.driver.outdated_etcd:
             raise NoQuorumError(outdated)
-        if (reach := self.driver.core.reach).refuses(shard):
+        if (reach := self.driver.reach).refuses(shard):
             raise NoQuorumError(f"queue {queue.name} is unreachable; this manager is cut off: {reach.cut_off}")
         raise NoQuorumError(f"no quorum of queue {queue.name} answered in time")
 

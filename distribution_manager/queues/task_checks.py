@@ -63,7 +63,7 @@ class TaskChecks:
     async def _message(self, queue: QueueMetadata, content: Content, asker: Asker) -> Content:
         content = with_options(content, queue.attributes, self._driver.now().clock_ms, fifo=queue.fifo)
         if content.task is not None:
-            if self._driver.core.env.version < versions.TASKS:
+            if self._driver.cluster.version < versions.TASKS:
                 raise invalid_option(content, "", NEEDS_UPGRADE)
             if content.task.reply_to and not await self._open(content.task.reply_to, "SendMessage", asker):
                 raise invalid_option(content, "reply-to", "Must be the name, URL or ARN of a queue that exists.")
@@ -80,9 +80,9 @@ class TaskChecks:
         for name, value in changes.items():
             if not value or not is_task_attribute(name):
                 continue
-            if self._driver.core.env.version < versions.TASKS:
+            if self._driver.cluster.version < versions.TASKS:
                 raise invalid(name, value, NEEDS_UPGRADE)
-            if self._driver.core.env.version < versions.WIDER_ATTRIBUTES:
+            if self._driver.cluster.version < versions.WIDER_ATTRIBUTES:
                 check_for_version_2(name, value)
             if name == COPY_TO or name.startswith(SCHEDULE_PREFIX):
                 await self._open(queue_name, "ReceiveMessage" if name == COPY_TO else "SendMessage", asker)

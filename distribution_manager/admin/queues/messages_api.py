@@ -54,7 +54,7 @@ _ERRORS: Errors = {NoSuchQueueError: (404, "there is no queue {.args[0]!r}"), **
 class MessagesApi(Handlers):
     def __init__(self, context: AdminContext) -> None:
         super().__init__(context)
-        self._browser = MessageBrowser(self._core, self._queues, self._peers)
+        self._browser = MessageBrowser(context.driver, self._queues, self._peers)
 
     @handles(routes.MESSAGES, _ERRORS)
     async def _page(self, call: Call[MessagesQuery]) -> MessagesPage:

@@ -163,7 +163,7 @@ class Call:
     async def wait_turn(self, priority: int, messages: int, size_bytes: int = 0, *, is_new: bool = True) -> None:
         """After ``queue``: waits for its fair share of the event loop. Raises OverloadedError."""
         driver, cost = self._caller.gate.queues.driver, SLOW_CALL_COST + ENTRY_COST * messages + size_bytes
-        if driver.core.cpu_scheduler.begins_now(cost):
+        if driver.cpu_scheduler.begins_now(cost):
             return
         turn: Later[Bottleneck | None] = Later()
         flow = self._caller.principal.access_key_id, self._opened, priority

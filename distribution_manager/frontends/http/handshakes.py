@@ -14,7 +14,7 @@ NEW_CONNECTIONS = "(new connections)"
 
 def admit_handshake(driver: ManagerDriver, connection: NewConnection) -> None:
     """A connection that is refused is closed. Its client has sent no call yet."""
-    if driver.core.cpu_scheduler.begins_now(HANDSHAKE_COST):
+    if driver.cpu_scheduler.begins_now(HANDSHAKE_COST):
         driver.enter()  # the end of the turn renews the budget
         connection.open()
     else:

@@ -85,7 +85,7 @@ class SqsEndpoint:
         self.body_bytes_max = config.body_bytes_max
         self.body_seconds_max = config.body_seconds_max
         self._queues = queues
-        self._scheduler = queues.driver.core.cpu_scheduler
+        self._scheduler = queues.driver.cpu_scheduler
         self._shared = Shared(queues, config, now_ms, request_log)
         self._authenticator = authenticator
         self._everyone = Principal(config.account)

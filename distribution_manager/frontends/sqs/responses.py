@@ -116,7 +116,7 @@ class Responses:
         response = error_response(request, error, record)
         call.log()
         name = call.queue_name or call.named_queue
-        queue = name if name in self.driver.core.directory.queue_ids else ""
+        queue = name if name in self.driver.directory.queue_ids else ""
         self.observe(record.operation, OVERLOADED, [record.seconds], queue)
         if self.meter is not None:
             self.meter.count_refused(queue)
