@@ -133,7 +133,7 @@ class Manager:
         self.links = WebSocketLinks(link_settings, resolver)
         self.coordination = EtcdCoordination(
             _etcd_settings(config),
-            lambda: self.driver.core.env.idleness.is_idle,
+            lambda: self._core.env.idleness.is_idle,
             lambda: bool(self.driver.outdated_etcd),
         )
         self.records = EncryptedEtcd(self.coordination, read_cipher(config))
@@ -155,11 +155,12 @@ class Manager:
             self.records,
             self.links,
         )
-        self.records.env = self.driver.core.env
-        self.driver.core.env.default_shard_bytes_max = config.default_max_bytes_per_shard
-        self.driver.core.etcd_split.has_foreign_endpoint = lambda: bool(self.coordination.foreign_endpoints)
+        self._core = self.driver.core
+        self.records.env = self._core.env
+        self._core.env.default_shard_bytes_max = config.default_max_bytes_per_shard
+        self._core.etcd_split.has_foreign_endpoint = lambda: bool(self.coordination.foreign_endpoints)
         self.peers = PeerHttp(resolver, secret, link_settings.client_tls)
-        heard_peers = HeardPeers(self.driver.core, resolver, secret, link_settings.client_tls)
+        heard_peers = HeardPeers(self._core, resolver, secret, link_settings.client_tls)
         self.nodes = Nodes(self.driver, self.records, self.peers, config.cluster)
         access = AccessControl(config.arn_region, config.account_id, enforced=config.require_auth)
         self.queues = QueueService(self.driver, self.records, access)
@@ -170,7 +171,7 @@ class Manager:
         self.metrics.add_gauge("shadowq_etcd_split", "1: a second etcd cluster is detected", self._sees_two_etcds)
         self.metrics.registry.register(self.certificates)
         self.metrics.registry.register(self.files)
-        self.health = ManagerHealth(self.driver.core, len(config.nodes))
+        self.health = ManagerHealth(self._core, len(config.nodes))
         text = "1: this manager cannot reach a majority, and is not ready"
         self.metrics.add_gauge("shadowq_cut_off", text, lambda: bool(self.health.cut_off()))
         context = AdminContext(self.driver, self.queues, heard_peers, Inspector(self.driver))
@@ -192,7 +193,7 @@ class Manager:
         self.driver.start()
         self._tasks.start(self._stay_registered())
         self._tasks.start(self.files.watch())
-        self._tasks.start(IncompleteStores(self.driver.core.env, self.peers, config.cluster).run())
+        self._tasks.start(IncompleteStores(self._core.env, self.peers, config.cluster).run())
         self._tasks.start(RedriveRunner(self.driver, self.queues).run())
         self._tasks.start(DeletionRecovery(self.driver, self.queues).run())
         for address in config.nodes:
@@ -243,7 +244,7 @@ class Manager:
             await self._health_listener.stop()
 
     def _start_usage(self) -> None:
-        etcd, core = self.coordination, self.driver.core
+        etcd, core = self.coordination, self._core
 
         def unix_ms() -> int:
             """As most nodes know it, so that a manager with a wrong clock counts in the right hour."""
@@ -260,16 +261,16 @@ class Manager:
     async def _release_shards(self) -> None:
         """Other managers take the shards while this one still serves, so that no operation waits for a takeover."""
         self.driver.enter()
-        self.driver.core.handoffs.release()
+        self._core.handoffs.release()
         await self._wait_for_commits()
         for _ in range(RELEASE_POLLS_MAX):
-            if not self.driver.core.ownership.owners or not self.driver.core.env.links.managers:
+            if not self._core.ownership.owners or not self._core.env.links.managers:
                 return
             await asyncio.sleep(RELEASE_POLL_SECONDS)
 
     async def _wait_for_commits(self) -> None:
         """Asynchronous queues have acknowledged sends that no quorum has yet, also those that nobody takes over now."""
-        ahead = self.driver.core.ownership.leaders()
+        ahead = self._core.ownership.leaders()
         for _ in range(COMMIT_POLLS_MAX):
             ahead = [leader for leader in ahead if leader.is_ahead]
             if not ahead:
@@ -369,7 +370,7 @@ class Manager:
             endpoint, bounds, behind_tls_proxy=config.behind_tls_proxy, not_ready=self.health.in_doubt
         )
         self.metrics.add_gauge("shadowq_client_connections", "Open connections", self.clients.count_connections)
-        self.driver.core.admission.waiting_calls.connections_max = bounds.connections_max
+        self._core.admission.waiting_calls.connections_max = bounds.connections_max
         self.metrics.add_gauge("shadowq_client_connections_max", "Connection limit", lambda: bounds.connections_max)
         preallocate_descriptors(bounds.connections_max)
         self._client_listener = Listener(self.clients, tls, bounds.first_head_seconds, self.clients.free_connections)
@@ -481,7 +482,7 @@ class Manager:
         while True:
             await asyncio.sleep(REGISTRATION_LOOK_SECONDS)
             lease = self.coordination.session
-            core = self.driver.core
+            core = self._core
             if lease is not None and core.directory.synchronized and not core.registered:
                 text = (
                     "etcd does not name this process as manager %s: registering again. Does another manager "
@@ -491,7 +492,7 @@ class Manager:
                 await self._register(lease)
 
     def _sees_two_etcds(self) -> bool:
-        return bool(self.driver.core.etcd_split.rivals or self.coordination.foreign_endpoints)
+        return bool(self._core.etcd_split.rivals or self.coordination.foreign_endpoints)
 
     def _etcd_state(self) -> EtcdState:
         healthy = self.coordination.healthy

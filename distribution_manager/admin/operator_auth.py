@@ -77,6 +77,7 @@ class _Granted(msgspec.Struct, omit_defaults=True):
 class Operators:
     def __init__(self, driver: ManagerDriver, secret: ClusterSecret) -> None:
         self._driver = driver
+        self._etcd_split = driver.core.etcd_split
         self._directory = driver.directory
         self._secret = secret
         self._connections: list[asyncio.Transport] = []
@@ -137,10 +138,9 @@ class Operators:
 
         That needs nodes to join an etcd that has replaced the cluster's. During a split they must join the other side.
         """
-        core = self._driver.core
         if route is routes.RECOVER:
             return ""
-        return core.etcd_split.fenced if route is routes.JOIN else core.recoveries.outdated_etcd
+        return self._etcd_split.fenced if route is routes.JOIN else self._driver.outdated_etcd
 
     def _is_routine(self, route: AnyRoute, request: web.Request, caller: Caller) -> bool:
         if route.audit != "each minute":

@@ -23,6 +23,7 @@ assert INSPECT_SECONDS_MAX * 1000 < LAG_MS_MAX, "a late answer must not make an 
 class Inspector:
     def __init__(self, driver: ManagerDriver) -> None:
         self._driver = driver
+        self._core = driver.core
         self._requests = 0
         self._answers: dict[int, asyncio.Future[Inspected]] = {}
         driver.on_inspected = self._answered
@@ -42,7 +43,7 @@ class Inspector:
         ``without``: nodes that are not asked.
         """
         question = Inspect(0, shards, digest, queue, consumption, INSPECT_SHARDS_MAX)
-        nodes = [node for node in self._driver.core.env.links.nodes if node not in without]
+        nodes = [node for node in self._core.env.links.nodes if node not in without]
         answers = await asyncio.gather(*(self._ask_in_pages(node, question) for node in nodes))
         return {node: answer for node, answer in zip(nodes, answers, strict=True) if answer is not None}
 
@@ -65,7 +66,7 @@ class Inspector:
         answer = self._answers[request] = asyncio.Future[Inspected]()
         try:
             self._driver.links.nodes.send(node, [msgspec.structs.replace(question, request=request)])
-            linked = self._driver.core.env.links.nodes
+            linked = self._core.env.links.nodes
             async with asyncio.timeout(INSPECT_SECONDS_MAX):
                 return await unless(lambda: "" if node in linked else "its link is down", answer)
         except (TimeoutError, HopelessError):

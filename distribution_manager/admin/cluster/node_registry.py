@@ -75,7 +75,8 @@ class Nodes:
 
     def __init__(self, driver: ManagerDriver, coordination: Coordination, peers: PeerHttp, cluster: str) -> None:
         self._driver = driver
-        self._directory = driver.core.directory
+        self._core = driver.core
+        self._directory = self._core.directory
         self._coordination = coordination
         self._peers = peers
         self._cluster = cluster
@@ -137,7 +138,7 @@ class Nodes:
         return True
 
     def _is_given_up(self, store: Identity) -> bool:
-        newest = self._driver.core.recoveries.newest
+        newest = self._core.recoveries.newest
         return store.standing.after(newest, store.incarnation, has_logs=store.has_logs).given_up
 
     async def tell_given_up(self, node: str, address: str) -> Identity:
@@ -146,7 +147,7 @@ class Nodes:
         if (store.node, store.cluster) != (node, self._cluster) or not self._is_given_up(store):
             raise RefusedError(f"the store at {address} is not an abandoned store of node {node}")
         if not store.standing.given_up:
-            body = encode(self._driver.core.recoveries.newest)
+            body = encode(self._core.recoveries.newest)
             try:
                 await self._peers.ask(address, "POST", RECOVERED_PATH, IDENTITY_SECONDS_MAX, body=body)
             except OSError as error:
@@ -173,7 +174,7 @@ class Nodes:
         found = await self._coordination.get(node_key(node))
         if found is None:
             raise RefusedError(f"there is no node {node!r}: see shadowq status")
-        if node in self._driver.core.env.links.nodes:
+        if node in self._core.env.links.nodes:
             raise RefusedError(f"node {node} is running: stop it first, or it would join again")
         held = await self._queues_on(node)
         if held:
@@ -230,7 +231,7 @@ class Nodes:
         self._driver.introduce(identity.node, address)
         while True:
             await self._register(identity.node, address)
-            parked = self._driver.core.recoveries.parked.get(identity.node)
+            parked = self._core.recoveries.parked.get(identity.node)
             if parked is not None and parked.standing.given_up:
                 with contextlib.suppress(ShadowQError):  # as a rule, the recovery has recorded the same address
                     await self._note_lost(identity.node, address)
@@ -250,7 +251,7 @@ class Nodes:
 
         A record that cannot be read is not overwritten: the directory logs it.
         """
-        while (link := self._driver.core.env.links.nodes.get(node)) is not None:
+        while (link := self._core.env.links.nodes.get(node)) is not None:
             welcome = link.welcome
             record = NodeRecord(node=node, region=welcome.region, address=address, incarnation=welcome.incarnation)
             if self._directory.nodes.get(node) == record:

@@ -44,7 +44,7 @@ class Metrics(Collector):
     def __init__(self, driver: ManagerDriver) -> None:
         self.registry = CollectorRegistry()
         self._core = driver.core
-        self.verdicts = Verdicts(driver.core)
+        self.verdicts = Verdicts(self._core)
         self._queues = QueueMetrics(driver)
         self._pages: dict[bool, asyncio.Task[bytes]] = {}
         """The pages that are being made, by their format."""
@@ -57,7 +57,7 @@ class Metrics(Collector):
         self._quorum = Histogram(_SECONDS)
         ProcessCollector(registry=self.registry)
         self.registry.register(self)
-        driver.core.env.on_commit = self.observe_commit
+        self._core.env.on_commit = self.observe_commit
 
     def add_gauge(self, name: str, text: str, read: Callable[[], float]) -> None:
         Gauge(name, text, registry=self.registry).set_function(read)
