@@ -198,9 +198,7 @@ class ManagerDriver:
             self.core.directory.age_ms = self._etcd_silent_ms()
             self.core.tick()
             self._report_crowd()
-            if (
-                self.core.cpu_scheduler.queue.flows
-            ):  # apart from this task: a bug in a front end must not end the manager
+            if self.core.cpu_scheduler.queue.flows:  # a bug in a front end must not end this task
                 self._loop.call_soon(self.core.cpu_scheduler.refuse_overdue)
             await asyncio.sleep(HEARTBEAT_INTERVAL_MS / 1000)
 

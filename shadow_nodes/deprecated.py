@@ -1,4 +1,4 @@
-"""A node's metrics of release 0.1: see shadowq/deprecated.py."""
+"""A node's metrics of earlier releases: see shadowq/deprecated.py."""
 
 from __future__ import annotations
 

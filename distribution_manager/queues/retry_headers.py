@@ -17,7 +17,7 @@ Invocation = tuple[bytes, int]
 NO_INVOCATION: Invocation = (b"", FIRST_ATTEMPT)
 ID_HEADERS = ("amz-sdk-invocation-id", "aws-sdk-invocation-id", "shadowq-invocation-id")
 """The first of them that a request has counts."""
-ATTEMPT_HEADERS = ("amz-sdk-request", "aws-sdk-retry", "shadowq-retry", "user-agent")
+
 """All others that this module reads."""
 
 _REPEATS_MAX = 999

@@ -35,7 +35,10 @@ class Bottleneck(Value, frozen=True):
 
 
 class TopUser(Value, frozen=True):
-    """``key``: an access key id, or "". ``queue``: a name, or "". ``share``: of the waiting work, from 0 to 1."""
+    """``key``: an access key id, or ""; with a remark in parentheses for clients that are not authenticated yet.
+
+    ``queue``: a name, or "". ``share``: of the waiting work, from 0 to 1.
+    """
 
     key: str
     queue: str

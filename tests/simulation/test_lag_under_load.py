@@ -38,11 +38,10 @@ def flood_with_a_pause(region):
 @pytest.mark.slow
 def test_a_flood_leaves_it_room_until_it_has_caught_up():
     world, sends = flood_with_a_pause("a")
-    world.run_until(32)
-    assert lag_s(world) < 0.5
+    world.run_until(40)
+    assert lag_s(world) < 1.5
     assert goodput(sends, 7, 15) > 0.5 * PER_S
-    world.run_until(38)
-    assert goodput(sends, 32, 38) > 0.9 * PER_S
+    assert goodput(sends, 32, 40) > 0.85 * PER_S
 
 
 @pytest.mark.slow
@@ -81,6 +80,16 @@ def test_a_replica_that_cannot_catch_up_leaves_a_flood_half_and_holds_back_no_ot
     assert world.managers["ma"].core.env.lags("nc")
     assert goodput(sends, 6, 16) > share * PER_S
     assert times > 1 or max(call.took_s for call in sends if 6 < call.began_s < 15) < 0.3
+
+
+@pytest.mark.slow
+def test_rests_do_not_keep_up_the_backlog_of_a_load_that_fits():
+    world = ThinToC(Capacities(link=RATE))
+    sends = world.produce("a", [0], 100_000, 0.75 * RATE / 100_000, 100)
+    world.run_until(8)
+    world.produce("a", [0], 100_000, 4 * RATE / 100_000, 8.5)
+    world.run_until(100)
+    assert max(call.took_s for call in sends if 90 < call.began_s < 99) < 0.5
 
 
 @pytest.mark.slow

@@ -61,7 +61,7 @@ class NodeView(Value, frozen=True):
     queued_ms: float = 0.0
     """See RoundTrip."""
     trails: bool = False
-    """See node_lag.py."""
+    """Whether floods should leave it room to catch up: see routing/path.py."""
 
 
 class View(Value, frozen=True):

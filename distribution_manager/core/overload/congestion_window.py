@@ -27,8 +27,8 @@ GAIN = 0.5
 """In each round trip, a window corrects this share of its error."""
 PACING_GAIN = 1.25
 """A window is spread over a little less than a round trip, so that the window sets the rate, and pacing does not."""
-BURST_MS = 5
-"""So much of the paced rate may leave at once."""
+BURST_MS = 20
+"""So much of the paced rate may leave at once. Each burst becomes a log entry, so long ones take less CPU time."""
 PROBE_INTERVAL_MS = 3_000
 PROBE_MS_MIN = 160
 """Near managers hold back for long enough that distant ones can measure."""
@@ -77,7 +77,7 @@ class CongestionWindow:
         if error < 0 or (is_limiting and self.flight + cost >= self.size / 2):
             self.size = min(max(self.size + GAIN * error * cost, SIZE_BYTES_MIN), SIZE_BYTES_MAX)
 
-    def pace(self, cost: int, now_ms: int) -> None:
+    def pace(self, cost: int, due_ms: float) -> None:
         """Spreads a window over a round trip. In one piece, it would keep only one stage of the path busy at a time."""
         pause_ms = min(1, cost / self.limit) * self._latency_ms / PACING_GAIN
-        self.next_send_ms = max(self.next_send_ms, now_ms - BURST_MS) + pause_ms
+        self.next_send_ms = max(self.next_send_ms, due_ms - BURST_MS) + pause_ms

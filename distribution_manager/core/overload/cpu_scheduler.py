@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from distribution_manager.core.overload.admission import Admission, Decision
-from distribution_manager.core.overload.fair_queue import FairQueue, Waiter
+from distribution_manager.core.overload.admission import Admission, Decision, unverified
+from distribution_manager.core.overload.fair_queue import FairQueue, FlowId, Waiter
 from distribution_manager.core.overload.saturation_tracker import Wait
 from shadowq.protocol.limits import KIB
 from shadowq.protocol.saturation import Bottleneck
@@ -21,8 +21,8 @@ ENTRY_COST = 2 * KIB
 """For each entry of a batch, and each message that a receive asks for."""
 SLOW_CALL_COST = 4 * CALL_COST
 """For a call that needs an asyncio task."""
-ROUND_MS = 25
-"""Longer rounds make fewer log entries, which saves CPU time, but a quiet call waits through about six of them."""
+ROUND_MS = 8
+"""Longer rounds make fewer log entries, which saves CPU time, but a quiet call waits through about ten of them."""
 ROUND_COST_MIN, ROUND_COST_FIRST, ROUND_COST_MAX = 16 * CALL_COST, 128 * CALL_COST, 512 * CALL_COST
 
 OnTurn = Callable[[Bottleneck | None], None]
@@ -49,6 +49,9 @@ class CpuScheduler:
             return False
         self.left -= cost
         return True
+
+    def has_backlog(self, flow: FlowId) -> bool:
+        return flow in self._admission.held or flow in self.queue.flows or unverified(flow) in self.queue.flows
 
     def enqueue(self, ticket: Ticket) -> None:
         if self._admission.decide(self.queue, ticket) is Decision.REFUSE:

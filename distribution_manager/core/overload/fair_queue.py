@@ -14,11 +14,15 @@ from typing import Generic, TypeVar
 
 import msgspec
 
+from shadowq.protocol.limits import KIB
+
 T = TypeVar("T")
 
 DELETES, RECEIVES, SENDS, OTHERS, BACKGROUND = range(5)
 """The priorities. A delete must not wait behind its consumer's receives, or its message's timeout would end."""
 WEIGHTS = (4.0, 4.0, 1.0, 1.0, 0.25)
+FIRST_COST_MAX = 128 * KIB
+"""A new flow's first call gets its turn as if it cost no more, or a large one would time out among many floods."""
 STANDSTILL_MS = 2_000
 """A queue stands still if no call has had its turn for this long."""
 
@@ -71,7 +75,7 @@ class FairQueue(Generic[T]):
                 self.since_ms = now_ms
             flow = self.flows[waiter.flow] = Flow(waiter.flow, OrderedDict(), start=self._virtual_time)
             self._count_flow(flow.id, 1)
-            self._schedule(flow, waiter.cost)
+            self._schedule(flow, min(waiter.cost, FIRST_COST_MAX))
         flow.waiters[waiter] = None
         flow.cost += waiter.cost
         flow.calls += waiter.calls
@@ -105,7 +109,7 @@ class FairQueue(Generic[T]):
                 break
         waiter = next(iter(flow.waiters))
         self._virtual_time = max(min(self._virtual_time + waiter.cost / self._weight, end), flow.start)
-        flow.start = end
+        flow.start += self._duration(flow, waiter.cost)
         self.remove(waiter)
         if flow.waiters:
             self._schedule(flow, next(iter(flow.waiters)).cost)
@@ -132,9 +136,12 @@ class FairQueue(Generic[T]):
         return now_ms - self._moved_ms < STANDSTILL_MS
 
     def _schedule(self, flow: Flow[T], cost: int) -> None:
-        key, _, priority = flow.id
         self._number += 1
-        heappush(self._turns, (flow.start + cost * self._keys[key][0] / WEIGHTS[priority], self._number, flow))
+        heappush(self._turns, (flow.start + self._duration(flow, cost), self._number, flow))
+
+    def _duration(self, flow: Flow[T], cost: int) -> float:
+        key, _, priority = flow.id
+        return cost * self._keys[key][0] / WEIGHTS[priority]
 
     def _count_flow(self, flow: FlowId, change: int) -> None:
         key, _, priority = flow

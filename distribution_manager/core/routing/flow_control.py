@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable
+from math import inf
 
 from distribution_manager.core.cluster.manager_messages import Origin, Verdict
 from distribution_manager.core.environment import Environment
@@ -89,7 +90,7 @@ class FlowControl:
             return
         path = request.path = self._known.get(shard) or self._path_of(request)
         request.cost, window = cost, path.window
-        if window.flight < window.limit and not path.queue.flows:
+        if window.flight < window.limit and not path.queue.flows and not path.leaves_room:
             window.flight += cost
             request.of_window, request.sent_ms = cost, self._env.now.monotonic_ms
             self._dispatch(request)
@@ -130,6 +131,8 @@ class FlowControl:
             self._dispatch(request)
         elif decision is Decision.WAIT:
             request.waiter = waiter
+            if path.leaves_room:  # its window may be empty, so that no acknowledgement comes
+                self.opened[path] = None
             self._admission.count_backlog(flow, waiter.cost, path.bottleneck)
             if waiter.refusable and flow[2] == SENDS and request.origin.number:
                 self.waiting[request.origin] = request
@@ -195,15 +198,18 @@ class FlowControl:
         paths, self.opened, now_ms = self.opened, {}, self._env.now.monotonic_ms
         for path in paths:
             window, rest_ms = path.window, path.rest_ms()
+            due_ms = min(now_ms, path.alarm_ms)  # a busy event loop is late, and must not lower the paced rate
+            if path.alarm_ms <= now_ms:
+                path.alarm_ms = inf
             while path.queue.flows and window.flight < window.limit:
                 if rest_ms or (window.flight and window.next_send_ms > now_ms):
                     self._resume_at(path, max(now_ms + rest_ms, int(window.next_send_ms) + BURST_MS // 2))
                     break
                 waiter = self._admission.take_next(path.queue)
                 waiter.item.queued_ms = waiter.item.excused_ms
-                self._send_dequeued(path, self._dequeued(path, waiter), now_ms)
+                self._send_dequeued(path, self._dequeued(path, waiter), due_ms)
 
-    def _send_dequeued(self, path: Path, request: PacedRequest, now_ms: int) -> None:
+    def _send_dequeued(self, path: Path, request: PacedRequest, due_ms: float) -> None:
         shard, command = request.shard, request.command
         has_drained = type(command) is Receive and shard not in self.receive_sizes
         if has_drained or shard in self._stuck or self._path_of(request) is not path:
@@ -213,17 +219,14 @@ class FlowControl:
         if type(command) is Receive:
             request.cost = self.receive_sizes.cost_of(shard, command)
         path.window.flight += request.cost
-        path.window.pace(request.cost, now_ms)
-        request.of_window, request.sent_ms = request.cost, now_ms
+        path.window.pace(request.cost, due_ms)
+        request.of_window, request.sent_ms = request.cost, self._env.now.monotonic_ms
         self._dispatch(request)
 
     def _resume_at(self, path: Path, at_ms: int) -> None:
-        def reopen() -> None:
-            path.has_alarm, self.opened[path] = False, None
-
-        if not path.has_alarm:
-            path.has_alarm = True
-            self._env.timers.at(at_ms, reopen)
+        if path.alarm_ms == inf:
+            path.alarm_ms = at_ms
+            self._env.timers.at(at_ms, lambda: self.opened.setdefault(path))
 
     # --- time ------------------------------------------------------------------------------------------------------
 
@@ -232,6 +235,7 @@ class FlowControl:
         now_ms = self._env.now.monotonic_ms
         self._write_off_stuck(requests, now_ms)
         for key, path in list(self._paths.items()):
+            path.review_room()
             if path.queue.flows:
                 path.name(bottleneck_of(self._env, path.owner, path.nodes), now_ms)
                 for request in [self._dequeued(path, waiter) for waiter in self._admission.take_overdue(path.queue)]:

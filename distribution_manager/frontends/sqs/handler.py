@@ -172,7 +172,7 @@ class SqsEndpoint:
     def _unread_send(
         self, request: HttpRequest, respond: Respond, record: RequestRecord, number: int, began_s: float
     ) -> Call | None:
-        """A call that can only wait, or be refused. Its principal is the one that it claims."""
+        """A send that joins a backlog. It can only wait, or be refused. Its principal is the one that it claims."""
         if (named := peek_at_send(request)) is None:
             return None
         principal = self._everyone
@@ -181,7 +181,10 @@ class SqsEndpoint:
                 principal = self._authenticator.check_head(request)
             except Exception:  # it comes again when the request is authenticated, and is answered then
                 return None
-        record.operation, queue = named
+        operation, queue = named
+        if not self._scheduler.has_backlog((principal.access_key_id, queue, SENDS)):
+            return None
+        record.operation = operation
         return Call(
             self._shared, self._queues, request, principal, _NO_CONDITIONS, "SendMessage", False, None,
             number, began_s, record, respond, Counts(1), len(request.body), named_queue=queue,

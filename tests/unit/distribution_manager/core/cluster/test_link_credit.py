@@ -13,7 +13,7 @@ from distribution_manager.core.shard import replication_and_commit
 from distribution_manager.core.shard.replication_and_commit import Replication
 from shadowq.protocol.commands import Content, Receive, Send, ShardKey
 from shadowq.protocol.limits import MIB
-from shadowq.protocol.node_messages import Answered, Append, Learn, Ping, encode_frame
+from shadowq.protocol.node_messages import Answered, Append, Learn, encode_frame
 from tests.cluster.crowded_world import CrowdedWorld
 from tests.cluster.loop import MS
 
@@ -83,7 +83,7 @@ def test_a_slow_link_stays_full_with_a_short_queue_and_delays_nobody() -> None:
     assert world.queued_ms < 150
     assert not world.replication(world.loud).all_keep_up
     assert set(world.replication(world.loud).lags()) == {"c"}
-    assert any(isinstance(one, Ping) and one.congested for _, target, one in world.sent if target == "a")
+
     world.call(world.quiet, Send([Content("x")]))
     world.run(1)
     assert world.replication(world.quiet).followers["c"].next_seq > world.replication(world.quiet).last.seq

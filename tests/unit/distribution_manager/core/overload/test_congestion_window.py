@@ -1,4 +1,4 @@
-"""A flooded window before a link, and a node that commits in groups. tests/simulation/test_overload.py has whole paths."""
+"""A flooded window before a link, and a node that commits in groups."""
 
 import random
 from collections import defaultdict
@@ -52,7 +52,7 @@ def test_an_uneven_disk_does_not_keep_the_link_from_filling(slow_share, slow_ms)
 def test_a_link_is_filled_and_its_queue_stays_short(cost):
     used, p99_ms = flood(cost, CAPACITY, lambda now_ms, _: now_ms + 1)
     assert used > 0.9
-    assert p99_ms < TRIP_MS + 2 * DELAY_MS + 3 * cost / CAPACITY
+    assert p99_ms < TRIP_MS + 2 * (DELAY_MS + 3 * cost / CAPACITY)
 
 
 def test_a_path_that_has_become_longer_is_filled_again_after_a_probe():

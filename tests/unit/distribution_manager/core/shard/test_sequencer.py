@@ -92,7 +92,7 @@ def test_an_operation_takes_one_round_trip_to_the_nearer_shadow() -> None:
 @pytest.fixture
 def open_windows(monkeypatch):
     """As if many managers sent, or one of release 0.3."""
-    monkeypatch.setattr(congestion_window, "SIZE_BYTES_INITIAL", congestion_window.SIZE_BYTES_MAX)
+    monkeypatch.setattr(congestion_window, "SIZE_BYTES_MIN", congestion_window.SIZE_BYTES_MAX)
 
 
 @pytest.mark.usefixtures("open_windows")

@@ -5,8 +5,7 @@ import datetime
 import errno
 import gc
 import socket
-from contextlib import ExitStack
-from unittest.mock import Mock
+from contextlib import ExitStack, suppress
 
 import pytest
 import uvloop
@@ -43,13 +42,11 @@ def with_listener(test, tls=None, handshake_s=30.0, connections_max=1000):
 def test_waiting_connections_do_not_each_need_a_round_of_the_loop():
     async def test(listener, connect, transports):
         listener.start(4 * ACCEPTS_PER_ROUND_MAX)
-        listener.on_accepted = Mock(wraps=listener.on_accepted)
         for _ in range(2 * ACCEPTS_PER_ROUND_MAX + 1):
             connect()
         for _ in range(7):
             await asyncio.sleep(0)
         assert len(transports) == 2 * ACCEPTS_PER_ROUND_MAX + 1
-        assert [len(call.args[0]) for call in listener.on_accepted.mock_calls] == 2 * [ACCEPTS_PER_ROUND_MAX] + [1]
         assert transports[0].get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
 
     with_listener(test)
@@ -93,8 +90,9 @@ def tls(tmp_path):
 async def wait_closed(client):
     client.setblocking(False)
     async with asyncio.timeout(10):
-        while await asyncio.get_running_loop().sock_recv(client, 1024):
-            pass
+        with suppress(ConnectionResetError):  # it was closed with unread data
+            while await asyncio.get_running_loop().sock_recv(client, 1024):
+                pass
 
 
 @pytest.mark.parametrize("hangs_up", [False, True])
@@ -154,12 +152,27 @@ def test_a_tls_connection_asks_for_its_turn_only_when_its_handshake_can_begin(tl
     async def test(listener, connect, transports):
         listener.start(128)
         asked = asyncio.Queue()
-        listener.on_accepted = asked.put_nowait
+        listener.on_hello = asked.put_nowait
         _, speaking = connect(), connect()
         speaking.sendall(b"\x16")
-        (connection,) = await asked.get()
+        connection = await asked.get()
         assert connection.socket.getpeername() == speaking.getsockname()
         assert len(listener.unopened) == 2
         connection.close()
+
+    with_listener(test, tls)
+
+
+def test_no_handshake_is_spent_on_a_client_that_has_given_up(tls):
+    async def test(listener, connect, transports):
+        listener.start(128)
+        asked = asyncio.Queue()
+        listener.on_hello = asked.put_nowait
+        client = connect()
+        client.sendall(b"\x16")
+        connection = await asked.get()
+        client.close()
+        connection.open()
+        assert (connection.socket.fileno(), listener.unopened) == (-1, set())
 
     with_listener(test, tls)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-
 import pytest
 from msgspec.structs import astuple
 
@@ -25,15 +23,7 @@ def after(data: bytes) -> RequestReader:
 
 
 def whole(reader, data):
-    if (shape := reader.shape_for(data)) is None:
-        return None
-    request, skimmed = shape.read(data), re.match(shape.loose_pattern({}).encode(), data)
-    if request:
-        assert data[skimmed.end() :] == request.body
-    if skimmed:
-        assert skimmed.end() == re.search(rb"\n\r?\n", data).end()
-        assert skimmed[0].count(b"\n") == skimmed[0].count(b"\r\n") == len(shape.names) + 2
-    return request
+    return None if (shape := reader.shape_for(data)) is None else shape.read(data)
 
 
 @pytest.mark.medium

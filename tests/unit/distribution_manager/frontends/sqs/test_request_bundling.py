@@ -70,6 +70,9 @@ class Endpoint:
 
         monkeypatch.setattr(manager, "submit", note)
 
+    def check_head(self, request: HttpRequest) -> Principal:
+        return self._principals[request.headers["key"]]
+
     def authenticate(self, request: HttpRequest, service: str) -> Principal:
         return self._principals[request.headers["key"]]
 

@@ -1,0 +1,96 @@
+"""How much a round begins, and for whom."""
+
+from collections import Counter
+from unittest.mock import Mock
+
+import pytest
+
+from distribution_manager.core.overload.admission import BACKLOG_BYTES_MAX, Admission, unverified
+from distribution_manager.core.overload.cpu_scheduler import CALL_COST, ROUND_MS, CpuScheduler
+from distribution_manager.core.overload.fair_queue import SENDS, Waiter
+from distribution_manager.frontends.http.handshakes import admit_handshake
+from shadowq.protocol.limits import MIB
+from shadowq.protocol.saturation import DISK, Bottleneck
+
+LOUD, QUIET = ("key", "loud", SENDS), ("key", "quiet", SENDS)
+
+
+class Manager:
+    def __init__(self):
+        self.now, self.begun, self.refused = Mock(monotonic_ms=0), [], []
+        self.admission = Admission(Mock(now=self.now, refusals=Counter()))
+        self.scheduler = CpuScheduler(self.admission)
+
+    def enqueue(self, on_turn, flow, cost, size_bytes):
+        self.scheduler.enqueue(Waiter(on_turn, flow, cost, self.now.monotonic_ms, size_bytes=size_bytes))
+
+    def offer(self, flow, count=1, size_bytes=0):
+        for _ in range(count):
+            self.enqueue(
+                lambda why: self.refused.append(why) if why else self.begun.append(flow), flow, CALL_COST, size_bytes
+            )
+
+    def round(self, call_ms=0.1):
+        """Returns how many calls it has begun."""
+        before = len(self.begun)
+        self.scheduler.next_round(self.now.monotonic_ms)
+        self.now.monotonic_ms += max(1, round(call_ms * (len(self.begun) - before)))
+        return len(self.begun) - before
+
+
+@pytest.mark.parametrize("call_ms", [0.03, 0.1, 0.4])
+def test_rounds_take_the_same_time_on_a_quick_and_on_a_slow_processor(call_ms):
+    manager = Manager()
+    manager.offer(LOUD, 6_000)
+    counts = [manager.round(call_ms) for _ in range(15)]
+    assert counts[-1] * call_ms == pytest.approx(ROUND_MS, rel=0.15)
+
+
+def test_a_flow_with_a_backlog_for_its_path_gets_no_turn_and_is_refused_by_that_name():
+    manager, disk = Manager(), Bottleneck(DISK, "n")
+    manager.admission.count_backlog(LOUD, BACKLOG_BYTES_MAX, disk)
+    assert not manager.scheduler.begins_now(CALL_COST)
+    for flow in (LOUD, unverified(LOUD)):
+        manager.offer(flow)
+    for manager.now.monotonic_ms in range(0, 5_000, 500):
+        manager.offer(QUIET)
+        manager.round()
+        assert not manager.scheduler.wants_round()
+        manager.scheduler.refuse_overdue()
+    assert (set(manager.begun), manager.refused) == ({QUIET}, [disk, disk])
+
+
+def test_a_held_flow_goes_on_when_its_backlog_shrinks_and_has_saved_no_share():
+    manager = Manager()
+    manager.admission.count_backlog(LOUD, BACKLOG_BYTES_MAX, Bottleneck(DISK, "n"))
+    manager.offer(LOUD, 1_000)
+    manager.offer(QUIET, 1_000)
+    manager.round()
+    manager.admission.count_backlog(LOUD, -1, Bottleneck(DISK, "n"))
+    count = manager.round()
+    assert manager.begun[-count:].count(LOUD) == pytest.approx(count / 2, rel=0.5)
+    assert QUIET in manager.begun[-10:]
+
+
+def test_made_up_names_of_unverified_calls_leave_half_the_memory_to_others():
+    manager = Manager()
+    for number in range(1_000):
+        manager.offer(unverified(("key", f"q{number}", SENDS)), size_bytes=MIB)
+    assert len(manager.refused) == 1_000 - 256
+    manager.offer(LOUD, 100, MIB)
+    assert len(manager.refused) == 1_000 - 256
+
+
+def test_handshakes_get_a_fifth_of_a_saturated_manager_and_are_closed_after_their_time():
+    manager, connections = Manager(), [Mock(remote="flood") for _ in range(500)]
+    driver = Mock(enqueue=manager.enqueue, cpu_scheduler=manager.scheduler)
+    manager.offer(LOUD, 5_000)
+    for connection in [*connections, quiet := Mock(remote="quiet")]:
+        admit_handshake(driver, connection)
+    while manager.now.monotonic_ms < 4_500:
+        manager.round(call_ms=1)
+    manager.scheduler.refuse_overdue()
+    opened = sum(one.open.called for one in connections)
+    assert 16 * opened == pytest.approx(len(manager.begun) / 4, rel=0.1)
+    assert opened + sum(one.close.called for one in connections) == len(connections)
+    assert quiet.open.called
