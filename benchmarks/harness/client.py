@@ -129,6 +129,7 @@ class SqsClient:
         parts = urlsplit(endpoint)
         self.host, self.port = parts.hostname or "127.0.0.1", parts.port or 80
         self.calls = 0
+        self._rotates = False
         self._credentials = credentials
         self._sign = lru_cache(self._signed_head) if share_signatures else self._signed_head
         self._free: deque[_Connection | None] = deque([None] * connections)
@@ -148,7 +149,8 @@ class SqsClient:
         await asyncio.sleep(0)
 
     async def connect_all(self) -> None:
-        self._free = deque([await self._connect() for _ in self._free])
+        """They are then used in turn, or the server would close the idle ones."""
+        self._free, self._rotates = deque([await self._connect() for _ in self._free]), True
 
     # --- calls -----------------------------------------------------------------------------------------------------
 
@@ -171,7 +173,7 @@ class SqsClient:
             waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._waiting.append(waiter)
             await waiter
-        connection = self._free.pop()
+        connection = self._free.popleft() if self._rotates else self._free.pop()
         try:
             if connection is None or not connection.open:
                 connection = await self._connect()

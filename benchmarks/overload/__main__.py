@@ -46,7 +46,7 @@ def parse() -> argparse.Namespace:
     add("mixes", nargs="*", default=list(MIXES), metavar="CASE", help=f"default: all of {', '.join(MIXES)}")
     add("--systems", nargs="+", choices=SYSTEMS, default=[JUDGED], help=f"for {COMPARED}; only ShadowQ has TLS")
     add("--loads", nargs="+", type=positive, metavar="TIMES", help="multiples of the capacity (default: 2 4)")
-    add("--seconds", type=positive, help="of a flood, except in burst and lag (default: 15; for a manager 45)")
+    add("--seconds", type=positive, default=45.0, help="of a flood, except in burst and lag (default: 45)")
     add(
         "--clients",
         type=int,
@@ -67,9 +67,7 @@ def parse() -> argparse.Namespace:
 def measure(network: Network, name: str, system: str, times: float | None, options: argparse.Namespace) -> Row:
     """Raises Absent, ClusterError, RuntimeError."""
     with processes_for(f"{system}-{name}", network, options.keep) as processes, ExitStack() as limits:
-        bed = Testbed(
-            processes, SYSTEMS[system](processes), options.seconds or MIXES[name].seconds, limits, options.clients
-        )
+        bed = Testbed(processes, SYSTEMS[system](processes), options.seconds, limits, options.clients)
         measured = MIXES[name].run(bed, times or 1)
         if options.keep:
             (processes.folder / "calls.json").write_bytes(msgspec.json.encode(measured))

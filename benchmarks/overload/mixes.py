@@ -21,8 +21,6 @@ from shadowq.client.admin import ClusterError
 LINK_BYTES_PER_S = 100_000_000 / 8
 DISK_BYTES_PER_S = 10_000_000
 MANAGER_CORES = 0.25
-MANAGER_S = 45.0
-"""With that share of a core, the TLS handshakes of the pool alone take about 14 s."""
 LOADS = (2.0, 4.0)
 BURST_ARRIVES_S, BURST_DRAINS_S = 0.1, 3.0
 LAGGING = "c"
@@ -128,7 +126,6 @@ class Mix(NamedTuple):
     rules: contract.Rules
     offer: Callable[[Testbed, Load, float], Measurement] = steady
     loads: tuple[float, ...] = LOADS
-    seconds: float = 15.0
 
     def run(self, bed: Testbed, times: float) -> Measurement:
         full = self.scarce(bed)
@@ -142,8 +139,8 @@ MIXES = {
     "link-large": Mix(partial(link, 1_000_000, site="a"), contract.LINK_OR_DISK),
     "disk-small": Mix(partial(disk, 20_000), contract.LINK_OR_DISK),
     "disk-large": Mix(partial(disk, 250_000), contract.LINK_OR_DISK),
-    "manager-small": Mix(partial(manager, 512, callers=(128, 512)), contract.MANAGER, seconds=MANAGER_S),
-    "manager-large": Mix(partial(manager, 100_000, callers=(32, 128)), contract.MANAGER, seconds=MANAGER_S),
+    "manager-small": Mix(partial(manager, 512, callers=(128, 512)), contract.MANAGER),
+    "manager-large": Mix(partial(manager, 100_000, callers=(32, 128)), contract.MANAGER),
     "burst": Mix(partial(link, 250_000), contract.BURST, burst, loads=()),
     "lag": Mix(partial(link, 250_000), contract.LAG, lag),
 }
