@@ -137,8 +137,10 @@ def test_consumers_do_without_a_substitute_that_their_manager_cannot_hear():
     world.produce("a", [0], SIZE, 1.5 * PER_S, 30)
     receives, _ = world.consume("b", 0, 8, 30)
     pause(world)
-    world.run_until(15)
-    assert world.managers["mb"].core.router._nearby.substitute(world.shards[0]) == "nc"
+    world.run_until(14)
+    while world.managers["mb"].core.router._nearby.substitute(world.shards[0]) != "nc":  # each reply advises anew
+        assert world.now_s < 17
+        world.run_until(world.now_s + 0.05)
     world.network.cut = lambda one, other: {one.name, other.name} == {"mb", "nc"}
     world.run_until(24)
     assert all(call.status == "ok" and call.took_s < 3 for call in receives if 14 < call.began_s < 21)

@@ -14,7 +14,7 @@ REST_INTERVAL_MS, REST_MS = 2_000, 800
 """While a replica lags, a flood rests for so long in each interval, at the same Unix time in all managers."""
 FLOODED_AFTER_MS, FLOODED_WAIT_MS = 5_000, 1_500
 """A backlog that lasts so long is no burst. One in another queue counts if its calls wait for longer than a rest."""
-TRIAL_INTERVAL_MS, TRIAL_MS = 60_000, 15_000
+TRIAL_INTERVAL_MS, TRIAL_MS = 60_000, 20_000
 """There are no rests for so long in each interval. Otherwise they would keep up the backlog of a load that fits."""
 NAME_KEPT_MS = 5_000
 
