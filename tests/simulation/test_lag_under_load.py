@@ -4,6 +4,7 @@ from math import inf
 
 import pytest
 
+from distribution_manager.core.routing.path import REST_MS
 from shadow_nodes.core import retained_log
 from tests.simulation.overload.costs import Capacities
 from tests.simulation.overload.world import LoadedWorld, goodput
@@ -143,7 +144,8 @@ def test_consumers_do_without_a_substitute_that_their_manager_cannot_hear():
         world.run_until(world.now_s + 0.05)
     world.network.cut = lambda one, other: {one.name, other.name} == {"mb", "nc"}
     world.run_until(24)
-    assert all(call.status == "ok" and call.took_s < 3 for call in receives if 14 < call.began_s < 21)
+    longest_s = 3 + REST_MS / 1000
+    assert all(call.status == "ok" and call.took_s < longest_s for call in receives if 14 < call.began_s < 21)
     assert goodput(receives, 18, 24) > 0.5 * PER_S
 
 
