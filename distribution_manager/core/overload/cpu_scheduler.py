@@ -22,7 +22,7 @@ ENTRY_COST = 2 * KIB
 SLOW_CALL_COST = 4 * CALL_COST
 """For a call that needs an asyncio task."""
 ROUND_MS = 8
-"""Longer rounds make fewer log entries, which saves CPU time, but a quiet call waits through about ten of them."""
+"""Longer rounds make fewer log entries, which saves CPU time, but a quiet call waits through several of them."""
 ROUND_COST_MIN, ROUND_COST_FIRST, ROUND_COST_MAX = 16 * CALL_COST, 128 * CALL_COST, 512 * CALL_COST
 
 OnTurn = Callable[[Bottleneck | None], None]
