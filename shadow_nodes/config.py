@@ -131,9 +131,13 @@ class NodeSettings(TelemetrySettings):
     scrub_period_s: int = field(
         default=DAY_S, metadata=about("how often the node reads its whole store, to find and repair damage", parse=int)
     )
-    copy_bytes_per_second: int = field(
-        default=COPY_BYTES_PER_SECOND_DEFAULT,
-        metadata=about("total bandwidth limit for copying replicas from other nodes", parse=int),
+    copy_bytes_per_second: int | None = field(
+        default=None,
+        metadata=about(
+            "total bandwidth limit for copying replicas from other nodes (default: "
+            f"{COPY_BYTES_PER_SECOND_DEFAULT // MIB} MiB, but no limit for a replica that catches up from the log)",
+            parse=int,
+        ),
     )
     memory_max: int | None = field(
         default=None,
@@ -192,7 +196,7 @@ class NodeSettings(TelemetrySettings):
             f"is required with join, since nobody can connect to the listen address {self.listen}",
         )
         _require(
-            self.copy_bytes_per_second >= COPY_BYTES_PER_SECOND_MIN,
+            self.copy_bytes_per_second is None or self.copy_bytes_per_second >= COPY_BYTES_PER_SECOND_MIN,
             "copy-bytes-per-second",
             f"{self.copy_bytes_per_second} is less than {COPY_BYTES_PER_SECOND_MIN}",
         )

@@ -27,7 +27,7 @@ from shadow_nodes.capacity.disk_and_cpu_meter import (
     space_of_directory,
 )
 from shadow_nodes.capacity.memory_pressure import SCARCE_INTERVAL_SECONDS, MemoryMeter
-from shadow_nodes.config import NodeSettings
+from shadow_nodes.config import COPY_BYTES_PER_SECOND_DEFAULT, NodeSettings
 from shadow_nodes.core.node import NodeConfig, NodeCore
 from shadow_nodes.core.pending_output import LinkId
 from shadow_nodes.core.replica_catch_up import Pull
@@ -146,7 +146,8 @@ class NodeServer:
             secret=self._credentials.secret,
             tls=self._credentials.client_tls,
             resolver=self._resolver,
-            rate_limit=RateLimit(self.settings.copy_bytes_per_second),
+            rate_limit=RateLimit(self.settings.copy_bytes_per_second or COPY_BYTES_PER_SECOND_DEFAULT),
+            limits_log=self.settings.copy_bytes_per_second is not None,
         )
         self._running.push_async_callback(self._catch_up.close)
         peers = PeerHttp(self._resolver, self._credentials.secret, self._credentials.client_tls)

@@ -108,8 +108,8 @@ class SpaceReclaimer:
         if shard in self._replicas:
             self._to_show[shard] = self._replicas[shard]
 
-    def make_checkpoint(self, store: Store) -> None:
-        """Makes one checkpoint at most.
+    def make_checkpoint(self, store: Store) -> Replica | None:
+        """Makes one checkpoint at most, and returns its replica.
 
         One that is made only to free space waits until the store has reclaimed the space of the one before.
         """
@@ -118,7 +118,7 @@ class SpaceReclaimer:
             if not (are_many and _checkpoint_can_wait(replica)) and replica.checkpoint_due:
                 self._checkpoints_due[shard] = replica
         if not (self._checkpoints_due or self._to_trim or self._to_show):
-            return
+            return None
         found = _pop_first(self._checkpoints_due, lambda replica: replica.checkpoint_due)
         reclaims_first = not self.load.disk_has_room and store.has_space_to_reclaim
         if found is None and self._to_trim and not reclaims_first:
@@ -128,6 +128,7 @@ class SpaceReclaimer:
         if found is not None:
             found.make_checkpoint(trim_log=not self.load.disk_has_room)
             self._pending.changed(found)
+        return found
 
     # --- memory ----------------------------------------------------------------------------------------------------
 

@@ -582,7 +582,8 @@ class NodeCore:
         writes = [ShardWrite(shard, erase=True) for shard in pending.erased]
         pending.erased = []
         self.repairs.resume()
-        self.room.make_checkpoint(self.store)
+        if (saved := self.room.make_checkpoint(self.store)) is not None and not saved.suspended:
+            self.copies.keep_recent_log(saved)
         for replica in pending.dirty.values():
             write = replica.writes.take(replica.committed.seq)
             if write is not None:

@@ -17,10 +17,15 @@ from shadow_nodes.core.replica import Replica
 from shadow_nodes.core.store_interface import LogEntry
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.errors import DamagedError
+from shadowq.protocol.limits import LOG_RETAINED_BYTES_DEFAULT
 from shadowq.protocol.node_messages import NO_TOKEN, Appended, Learn, Position, Quarantined, Token
 
 LOG_KEPT_MS = 60_000
 """After each read of a copy, the log that it still needs is kept for this long."""
+DEEP_BYTES_MIN = LOG_RETAINED_BYTES_DEFAULT // 2
+"""A shard that holds this much is slow to copy as a snapshot, so it always keeps the log of the last LOG_KEPT_MS."""
+SOURCE_SILENT_MS = 1_000
+"""A copy gives up a source that has sent nothing for this long, if the owner cannot reach it either."""
 
 
 class Pull(msgspec.Struct, frozen=True):
@@ -58,6 +63,7 @@ class _LearnRequest(msgspec.Struct):
     token: Token
     source: str
     copy_number: int
+    heard_ms: int
 
 
 class Copies:
@@ -82,20 +88,27 @@ class Copies:
     def learn(self, link: LinkId, message: Learn, replica: Replica) -> None:
         """The owner wants the replica to copy what it lacks."""
         running = self.requests.get(message.shard)
-        if running is None or (message.switches and message.source != running.source and not replica.installing):
+        if running is None or (self._changes_source(running, message) and not replica.installing):
             self._started += 1
             # the last committed entry is copied again: a difference shows that the source has another history
             after_seq = max(replica.committed.seq - 1, 0)
             self._pulls.append(Pull(message.shard, message.source, after_seq, self._started))
-            self.requests[message.shard] = _LearnRequest(link, message.token, message.source, self._started)
+            self.requests[message.shard] = _LearnRequest(
+                link, message.token, message.source, self._started, self._now_ms
+            )
         else:
             running.link, running.token = link, message.token  # the source stays: it keeps its log for this copy
+
+    def _changes_source(self, running: _LearnRequest, message: Learn) -> bool:
+        """A source has failed only if two processes miss it, because a snapshot from another one begins anew."""
+        has_failed = running.source in message.unreachable and self._now_ms - running.heard_ms >= SOURCE_SILENT_MS
+        return message.source != running.source and (message.switches or has_failed)
 
     def resync(self, shard: ShardKey, source: str) -> None:
         """A suspended replica copies a snapshot. No owner has asked for that, or hears of it."""
         self._started += 1
         self._pulls.append(Pull(shard, source, 0, self._started, only_snapshot=True))
-        self.requests[shard] = _LearnRequest(0, NO_TOKEN, source, self._started)
+        self.requests[shard] = _LearnRequest(0, NO_TOKEN, source, self._started, self._now_ms)
 
     def forget(self, shard: ShardKey) -> None:
         """The shard's replica is gone, begins anew, or needs no copy any more."""
@@ -107,6 +120,11 @@ class Copies:
 
     def is_wanted(self, pull: Pull) -> bool:
         return self._current_request(pull) is not None
+
+    def heard(self, pull: Pull) -> None:
+        """A part of the copy has arrived."""
+        if (request := self._current_request(pull)) is not None:
+            request.heard_ms = self._now_ms
 
     def pulled(self, pull: Pull, entries: list[LogEntry]) -> None:
         """Takes over copied entries; without entries, the copy is complete.
@@ -210,6 +228,11 @@ class Copies:
             needs, until_ms = self._log_needs.setdefault(replica, {}), self._now_ms + LOG_KEPT_MS
             needs[until_ms] = min(after_seq, needs.get(until_ms, after_seq))
             replica.retained.needed_after = min(needs.values())
+
+    def keep_recent_log(self, replica: Replica) -> None:
+        """The replica has made a checkpoint. A flood can write its whole retained log while another node restarts."""
+        if replica.machine.held_bytes >= DEEP_BYTES_MIN:
+            self.keep_log(replica.shard, replica.checkpoint.seq)
 
     def tick(self, monotonic_ms: int) -> None:
         self._now_ms = monotonic_ms

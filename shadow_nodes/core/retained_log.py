@@ -67,7 +67,9 @@ class RetainedLog:
             self._writes.pending().trim = position
             self._log.trim(position)
         expired_seq = min(self.expired_seq, checkpoint.seq)
-        if expired_seq > self._log.start.seq and self.needed_after is None:
+        if self.needed_after is not None:
+            expired_seq = min(expired_seq, self.needed_after)
+        if expired_seq > self._log.start.seq:
             self._writes.pending().trim = position = self._log.at(expired_seq)
             self._log.trim(position)
             self._pieces = deque(piece for piece in self._pieces if piece[0].seq > expired_seq)

@@ -4,7 +4,7 @@ Model: one copy per shard at a time, and a bounded number in all. The node first
 log begins too late, it copies a snapshot. That is staged chunk by chunk, and installed by the core once it is complete.
 A snapshot for which the disk has no room (copy_limits.py) is given up, and the shard's next one waits.
 Invariant: the core gets only checked log entries and complete snapshots. Every pull ends with a report to the core,
-also if it fails.
+also if it fails, unless the core has replaced it.
 """
 
 from __future__ import annotations
@@ -70,7 +70,9 @@ class CatchUp:
         tls: ssl.SSLContext | None,
         resolver: Resolver,
         rate_limit: RateLimit,
+        limits_log: bool,
     ) -> None:
+        """Without ``limits_log``, a replica continues its log at any rate, because it has to outrun live traffic."""
         self._driver = driver
         self._metrics = metrics
         self._room = room
@@ -79,21 +81,29 @@ class CatchUp:
         self._tls = tls
         self._resolver = resolver
         self._rate_limit = rate_limit
+        self._limits_log = limits_log
         self._scheme = "http" if tls is None else "https"
         self._session: aiohttp.ClientSession | None = None
-        self._running: dict[ShardKey, asyncio.Task[None]] = {}
+        self._running: dict[ShardKey, tuple[Pull, asyncio.Task[None]]] = {}
         self._queued: dict[ShardKey, Pull] = {}
         self._slots = asyncio.Semaphore(PULLS_MAX)
         self._snapshot_numbers = itertools.count(1)
         self._stager = ThreadPoolExecutor(1, "stager")
 
     def start(self, pull: Pull) -> None:
-        """Starts the copy in the background, after any other of the same shard."""
+        """Starts the copy in the background, after any other of the same shard.
+
+        One from another source is cancelled, because that source may never answer.
+        """
         if pull.shard in self._running:
             self._queued[pull.shard] = pull
+            running, task = self._running[pull.shard]
+            if running.source != pull.source and not task.cancelling():
+                log.info("copying from %s instead of %s", pull.source, running.source, extra={"shard": pull.shard})
+                task.cancel()
             return
         task = asyncio.create_task(self._run(pull), name=f"pull {pull.shard}")
-        self._running[pull.shard] = task
+        self._running[pull.shard] = pull, task
         task.add_done_callback(lambda _: self._ended(pull.shard))
 
     def _ended(self, shard: ShardKey) -> None:
@@ -104,7 +114,7 @@ class CatchUp:
 
     async def close(self) -> None:
         self._queued.clear()
-        tasks = list(self._running.values())
+        tasks = [task for _, task in self._running.values()]
         for task in tasks:
             task.cancel()
         if tasks:
@@ -179,15 +189,17 @@ class CatchUp:
                     log.warning("cannot copy from %s: %s", pull.source, NO_ROOM % error, extra={"shard": pull.shard})
                 return "no_room"
 
-    async def _next_part(self, stream: aiohttp.StreamReader) -> tuple[int, bytes]:
+    async def _next_part(self, pull: Pull, stream: aiohttp.StreamReader, is_limited: bool = True) -> tuple[int, bytes]:
         part = await read_part(stream)
-        await self._rate_limit.take(len(part[1]))
+        self._driver.core.copies.heard(pull)
+        if is_limited:
+            await self._rate_limit.take(len(part[1]))
         return part
 
     async def _take_log(self, pull: Pull, stream: aiohttp.StreamReader) -> None:
         """Gives each part to the core as soon as it has arrived. Raises BrokenStreamError, ProtocolError."""
-        after_seq = pull.after_seq
-        while entries := unpack_log(await self._next_part(stream), after_seq):
+        after_seq, is_limited = pull.after_seq, self._limits_log or not pull.after_seq
+        while entries := unpack_log(await self._next_part(pull, stream, is_limited), after_seq):
             self._driver.guard_input(self._driver.core.copies.pulled, pull, entries)
             self._driver.wake()
             if not self._driver.core.copies.is_wanted(pull):
@@ -227,7 +239,7 @@ class CatchUp:
         core, number = self._driver.core, next(self._snapshot_numbers)
         installed = None
         try:
-            await self._stage_all(pull.shard, number, checkpoint, stream, claim)
+            await self._stage_all(pull, number, checkpoint, stream, claim)
             installed = self._driver.guard(core.copies.install, pull, number, checkpoint)
         finally:
             if installed:
@@ -237,22 +249,27 @@ class CatchUp:
                 await self._change_store(self._driver.core.store.unstage, pull.shard, number)
 
     async def _change_store(self, change: Callable[..., None], *arguments: object) -> None:
-        """Stages or deletes rows, in a thread. Raises NoRoomError, BrokenStreamError."""
+        """Stages or deletes rows, in a thread, even if the copy is cancelled. Raises NoRoomError, BrokenStreamError."""
+        changed = asyncio.get_running_loop().run_in_executor(self._stager, change, *arguments)
+        changed.add_done_callback(self._store_changed)
         try:
-            await asyncio.get_running_loop().run_in_executor(self._stager, change, *arguments)
+            await asyncio.shield(changed)
         except NoRoomError:
             raise
         except Exception as error:
-            self._driver.fail(error)
             raise BrokenStreamError("the store failed") from error
 
+    def _store_changed(self, changed: asyncio.Future[None]) -> None:
+        if isinstance(error := changed.exception(), Exception) and not isinstance(error, NoRoomError):
+            self._driver.fail(error)
+
     async def _stage_all(
-        self, shard: ShardKey, number: int, checkpoint: Position, stream: aiohttp.StreamReader, claim: Claim
+        self, pull: Pull, number: int, checkpoint: Position, stream: aiohttp.StreamReader, claim: Claim
     ) -> None:
         """Raises BrokenStreamError unless all rows arrived, and there is memory for them; NoRoomError."""
-        count, memory_bytes, logged_s = 0, 0, time.monotonic()
+        shard, count, memory_bytes, logged_s = pull.shard, 0, 0, time.monotonic()
         while True:
-            part = unpack_snapshot(await self._next_part(stream))
+            part = unpack_snapshot(await self._next_part(pull, stream))
             if isinstance(part, SnapshotHead):
                 raise BrokenStreamError("a second head")
             rows = part.rows if isinstance(part, SnapshotRows) else []

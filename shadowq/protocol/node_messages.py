@@ -212,6 +212,8 @@ class Learn(Value, frozen=True, tag=8):
     """The address of another node, ``host:port``."""
     switches: bool = False
     """Give up a running copy from another source. Releases before 0.4 ignore it."""
+    unreachable: tuple[str, ...] = ()
+    """The addresses of the replicas that do not answer the owner. Releases before 0.5 ignore them."""
 
 
 class Inspect(Value, frozen=True, tag=9):

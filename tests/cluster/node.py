@@ -212,9 +212,11 @@ class Node(Process):
     # --- copying from another node ---------------------------------------------------------------------------------
 
     def _start_pull(self, pull: Pull) -> None:
-        """One pull of a shard runs at a time. The newest of the others follows."""
-        if pull.shard in self._pulling:
+        """One pull of a shard runs at a time. The newest of the others follows, at once if its source differs."""
+        if running := self._pulling.get(pull.shard):
             self._next[pull.shard] = pull
+            if running.source != pull.source:
+                self.pull_ended(running, True)
             return
         self._pulling[pull.shard] = pull
         self.env.ask_for_copy(self, self.env.nodes[pull.source], pull)
@@ -247,6 +249,7 @@ class Node(Process):
 
     def _entries_came(self, pull: Pull, entries: list[LogEntry]) -> None:
         if self._pulling.get(pull.shard) is pull:
+            self.core.copies.heard(pull)
             self.core.copies.pulled(pull, entries)
             self.pull_ended(pull, False)
 
@@ -265,6 +268,7 @@ class Node(Process):
         """``memory_bytes``: what the chunks before these take in memory."""
         if self._pulling.get(pull.shard) is not pull:
             return
+        self.core.copies.heard(pull)
         memory_bytes += needed_bytes(chunks[0])
         if self.disk == "full" or not self.core.room.reserve_memory(pull.shard, memory_bytes):
             self.store.unstage(pull.shard, number)

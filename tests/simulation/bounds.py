@@ -83,6 +83,7 @@ PLACES: dict[str, list[tuple[Any, str]]] = {
     "rate_round_ms": [(node_rates, "ROUND_MS")],
     "look_interval_ms": [(node_balance, "LOOK_INTERVAL_MS")],
     "log_kept_ms": [(replica_catch_up, "LOG_KEPT_MS")],
+    "deep_bytes": [(replica_catch_up, "DEEP_BYTES_MIN")],
     "segment_bytes": [(segments, "SEGMENT_BYTES")],
     "thrifty_bytes": [(segments, "THRIFTY_BYTES")],
     "dead_bytes": [(log_store, "DEAD_BYTES_MAX")],

@@ -6,6 +6,8 @@ import pytest
 
 from distribution_manager.core.routing.path import REST_MS
 from shadow_nodes.core import retained_log
+from shadow_nodes.transfer.catch_up_download import STALL_SECONDS_MAX
+from tests.cluster.loop import SECOND
 from tests.simulation.overload.costs import Capacities
 from tests.simulation.overload.world import LoadedWorld, goodput
 
@@ -59,11 +61,28 @@ def test_a_minute_after_a_replica_was_down_another_region_can_fail(monkeypatch, 
     world.run_until(15)
     world.nodes["nb"].start()
     world.run_until(75)
-    inside, outside = (f"m{dark}", f"n{dark}"), [name for name in world.processes if name[1] != dark]
-    world.network.cut_ways([way for one in inside for other in outside for way in ((one, other), (other, one))])
+    world.darken(dark)
     world.run_until(80)
     assert goodput(sends, 15, 75) > 0.5 * RATE / 100_000
     assert goodput(sends, 77, 80) > 0 < goodput(quiet, 77, 80)
+
+
+@pytest.mark.slow
+def test_the_queue_serves_again_if_the_region_from_which_it_copies_goes_dark(monkeypatch):
+    monkeypatch.setattr("tests.cluster.node.PULL_TIMEOUT_US", STALL_SECONDS_MAX * SECOND)
+    world = LoadedWorld(Capacities(link=RATE), seed=2, log_retained_bytes=1 << 29)
+    sends = world.produce("a", [0], SIZE, 0.5 * PER_S, 12)
+    world.run_until(3)
+    world.nodes["nb"].crash()
+    world.run_until(5)
+    world.nodes["nb"].start()
+    while not (copy := world.nodes["nb"].core.copies.requests.get(world.shards[0])):
+        assert world.now_s < 7
+        world.run_until(world.now_s + 0.01)
+    assert copy.source == "nc"
+    world.darken("c")
+    world.run_until(17)
+    assert all(call.status == "ok" and call.took_s < 5 for call in sends)
 
 
 class ThinToC(LoadedWorld):

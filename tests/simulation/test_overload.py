@@ -219,8 +219,7 @@ def test_a_region_goes_dark_at_four_fifths_of_the_capacity(dark, clients, trip_m
     world = LoadedWorld(Capacities(link=12.5e6), 1, trip_ms)
     sends = [world.produce(region, [0], size, 10e6 / size / len(clients), 15) for region in clients]
     world.run_until(6)
-    inside, outside = (f"m{dark}", f"n{dark}"), [name for name in world.processes if name[1] != dark]
-    world.network.cut_ways([way for one in inside for other in outside for way in ((one, other), (other, one))])
+    world.darken(dark)
     world.run_until(17)
     assert statuses(*sends) == {"ok"}
     assert max(call.took_s for some in sends for call in some) < 2.5

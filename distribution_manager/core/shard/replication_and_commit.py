@@ -274,7 +274,8 @@ class Replication:
         address = source and self._env.address(source.node)
         if address and source is not None:
             self.send_commit(source.node)  # a node gives other nodes only entries that it knows to be committed
-            self._env.send(follower.node, Learn(self.shard, self.token, address, switches))
+            away = (env.address(other.node) for other in self.followers.values() if other.state is _AWAY)
+            self._env.send(follower.node, Learn(self.shard, self.token, address, switches, tuple(filter(None, away))))
             follower.credit.lags_until_ms = self._env.now.monotonic_ms + LEARN_RETRY_MS + LAG_MS
 
     def _can_be_source(self, follower: Follower) -> bool:

@@ -472,6 +472,11 @@ class Machine:
         """How many messages there are, including the outbox."""
         return self._state.message_count + len(self._state.outbox.messages)
 
+    @property
+    def held_bytes(self) -> int:
+        """The size of the messages, in memory or on disk. It is exact after a checkpoint."""
+        return self._base.table.held_bytes
+
     def messages_in_memory(self) -> int:
         """Those of the window and the outbox."""
         return len(self._state.table.messages) + len(self._state.outbox.messages)

@@ -110,6 +110,10 @@ class LoadedWorld(CostlyWorld):
     def run_until(self, end_s: float) -> None:
         self.loop.run(self._began_us + int(end_s * SECOND))
 
+    def darken(self, region: str) -> None:
+        inside, outside = (f"m{region}", f"n{region}"), [name for name in self.processes if name[1] != region]
+        self.network.cut_ways([way for one in inside for other in outside for way in ((one, other), (other, one))])
+
     def _meter(self) -> None:
         super()._meter()
         self._peak_bytes = max(self._peak_bytes, *map(_held_bytes, self.manager_list))

@@ -10,13 +10,14 @@ from shadow_nodes.core.machine.backlog.message_table import READ_AHEAD_BELOW_BYT
 from shadow_nodes.core.machine.backlog.paged_queue import PAGE_MESSAGES
 from shadow_nodes.core.machine.commands import sending
 from shadow_nodes.core.machine.ordering.standard import StandardOrder
-from shadow_nodes.core.replica_catch_up import LOG_KEPT_MS
+from shadow_nodes.core.replica_catch_up import LOG_KEPT_MS, SOURCE_SILENT_MS
 from shadowq.now import Now
 from shadowq.protocol.commands import Configure, Content, Delete, Purge, Receive, Send, Settings, Tick, Upgrade
 from shadowq.protocol.errors import UnreadableError
 from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX, MIB, STANDARD_WINDOW_MESSAGES
+from shadowq.protocol.node_messages import Learn
 from shadowq.protocol.versions import NEWEST
-from tests.unit.shadow_nodes.core.test_disk_nearly_full import NOW, SHARD, Node
+from tests.unit.shadow_nodes.core.test_disk_nearly_full import NOW, SHARD, TOKEN, Node
 
 DEPTH = STANDARD_WINDOW_MESSAGES + 3_000
 
@@ -131,6 +132,39 @@ def test_the_log_that_a_copy_has_needed_goes_although_the_queue_is_idle(node: No
     assert node.log_start() > 0
     node.start()
     assert node.core.replicas[SHARD].machine.messages() == DEPTH + 4_000
+
+
+@pytest.mark.parametrize("limit", ["size", "age"])
+def test_a_deep_queue_keeps_a_minute_of_its_log_for_a_node_that_restarts(node: Node, monkeypatch, limit) -> None:
+    replica = node.core.replicas[SHARD]
+    monkeypatch.setattr("shadow_nodes.core.replica_catch_up.DEEP_BYTES_MIN", replica.machine.held_bytes // 2)
+    if limit == "size":
+        replica.retained._bytes_max = 0
+    checkpoints = []
+    for step in range(4):
+        node.core.tick(Now(step * LOG_KEPT_MS // 2, NOW.clock_ms))
+        if limit == "age":
+            replica.expire_log(replica.committed.seq)
+        node.core.room.checkpoint_soon(SHARD)
+        fill(node, 1_000)
+        checkpoints.append(replica.checkpoint.seq)
+    assert node.log_start() == checkpoints[-2]
+    node.send(20)
+    node.measure(has_room=False)
+    assert node.log_start() == node.ends[SHARD]
+
+
+@pytest.mark.parametrize("is_silent", [True, False])
+@pytest.mark.parametrize("unreachable", ["b:1", "d:1"])
+def test_a_copy_gives_up_its_source_only_if_the_owner_misses_it_too(is_silent, unreachable) -> None:
+    core = Node().core
+    core.receive(1, [Learn(SHARD, TOKEN, "b:1")], NOW)
+    (first,) = core.copies.take_pulls()
+    core.tick(Now(SOURCE_SILENT_MS, NOW.clock_ms))
+    if not is_silent:
+        core.copies.heard(first)
+    core.receive(1, [Learn(SHARD, TOKEN, "c:1", unreachable=(unreachable,))], NOW)
+    assert [pull.source for pull in core.copies.take_pulls()] == ["c:1"] * (is_silent and unreachable == "b:1")
 
 
 def test_copies_that_fail_again_and_again_do_not_keep_the_log_for_ever(node: Node) -> None:

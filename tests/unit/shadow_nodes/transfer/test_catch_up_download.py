@@ -11,8 +11,9 @@ from types import SimpleNamespace
 import pytest
 from aiohttp import web
 
-from shadow_nodes.capacity.copy_limits import REST_SECONDS_MIN, CopyRoom
+from shadow_nodes.capacity.copy_limits import REST_SECONDS_MIN, CopyRoom, RateLimit
 from shadow_nodes.capacity.disk_and_cpu_meter import DiskSpace
+from shadow_nodes.core import replica_catch_up
 from shadow_nodes.core.memory_budget import MemoryBudget
 from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, Row, ShardWrite, Store, StoreIdentity
 from shadow_nodes.server import NodeServer
@@ -120,6 +121,25 @@ async def test_a_long_log_is_copied_in_small_parts(start_node, connect, monkeypa
     await learn(to_target, source, 100)
     assert digest(target) == digest(source)
     await until(lambda: target.metrics.pulls == {"entries": 2, "complete": 1})  # two requests of up to 4 MiB
+
+
+@pytest.mark.parametrize("limit", [None, MIB])
+async def test_only_an_operators_limit_slows_a_replica_that_continues_its_log(start_node, connect, monkeypatch, limit):
+    taken = []
+    monkeypatch.setattr(RateLimit, "wait_s", lambda _, size_bytes, __: taken.append(size_bytes) or 0)
+    source = await start_node(MemoryStore("a"))
+    target = await start_node(MemoryStore("b"), node="b", copy_bytes_per_second=limit)
+    to_source, to_target = await connect(source), await connect(target)
+    await to_source.fence()
+    await to_target.fence()
+    await to_source.append(1, sends_entry(1), sends_entry(2), commit=2)
+    await learn(to_target, source, 2)
+    await until(lambda: not target.core.copies.requests)
+    assert taken, "a new replica is always limited"
+    taken.clear()
+    await to_source.append(3, sends_entry(3), commit=3)
+    await learn(to_target, source, 3)
+    assert bool(taken) == bool(limit)
 
 
 @pytest.mark.medium
@@ -368,6 +388,34 @@ async def test_a_source_says_how_large_its_snapshot_is_and_makes_a_newer_one(
     assert (await head()).bytes_min == 0
     await until(lambda: server.core.store.read_records()[0].checkpoint.seq == 1)
     assert 10_000 < (await head()).bytes_min < 11_000
+
+
+async def test_a_source_that_goes_dark_within_a_snapshot_is_replaced_at_once(start_node, connect, monkeypatch) -> None:
+    monkeypatch.setattr(replica_catch_up, "SOURCE_SILENT_MS", 0)
+    monkeypatch.setattr(catch_up_download, "STALL_SECONDS_MAX", 3600)
+
+    async def go_dark(reader, writer):
+        for answer in (b"410 Gone\r\nContent-Length: 0\r\n\r\n", b"200 OK\r\n\r\n" + HEAD + ROWS):
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(b"HTTP/1.1 " + answer)
+        await reader.read()
+        writer.close()
+
+    store = MemoryStore("b")
+    source, target = await start_node(MemoryStore("a")), await start_node(store, node="b")
+    to_source, to_target = await connect(source), await connect(target)
+    await to_source.fence()
+    await to_source.append(1, sends_entry(1), commit=1)
+    await to_target.fence()
+    async with await asyncio.start_server(go_dark, "127.0.0.1") as server:
+        dark = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        await to_target.send(Learn(SHARD, TOKEN, dark))
+        await until(lambda: store._staged)
+        await to_target.send(Learn(SHARD, TOKEN, f"127.0.0.1:{source.port}", unreachable=(dark,)))
+        await to_target.take(Appended, lambda answer: answer.seq == 1)
+    assert digest(target) == digest(source)
+    assert not store._staged
+    assert target.driver.snapshots_copying == 0
 
 
 async def test_an_unreachable_source_fails_the_pull(start_node, connect) -> None:
