@@ -42,10 +42,6 @@ class RefusalReason(enum.Enum):
         "again later."
     )
     OVERLOADED = "Overloaded: the shard of this message group cannot take more now. Retry with backoff."
-    CONTENDED = (
-        "Overloaded: too many receives compete for a few messages that keep becoming visible. Retry with backoff, or "
-        "raise the visibility timeout."
-    )
     RETRIED = "Another attempt of this call, with the same invocation id, has superseded it. Try again."
     SKIPPED = "The entry was invalid when an earlier attempt stored the rest of its batch. Send it in a new call."
 
@@ -63,7 +59,6 @@ REASONS = {
     Refusal.NOT_WAITING: RefusalReason.NOT_WAITING,
     Refusal.OUTBOX_FULL: RefusalReason.OUTBOX_FULL,
     Refusal.ADOPTING: RefusalReason.ADOPTING,
-    Refusal.WAITING_FULL: RefusalReason.CONTENDED,
     Refusal.RETRIED: RefusalReason.RETRIED,
     Refusal.SKIPPED: RefusalReason.SKIPPED,
 }

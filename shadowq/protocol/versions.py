@@ -100,8 +100,6 @@ PASSPHRASE_WITHOUT_BOM = 3
 """Secrets of access keys are encrypted without their passphrase's byte order mark."""
 ETCD_REPORTS = 3
 """New in release 0.4, but they need no upgrade: nothing stores them, and release 0.3 ignores them."""
-THROTTLED_RECEIVES = 3
-"""An owner may answer a receive with Refusal.WAITING_FULL. That is new in release 0.5, but 0.3 can read it."""
 
 # --- release 0.4 -----------------------------------------------------------------------------------------------------
 

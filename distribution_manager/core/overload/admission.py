@@ -12,13 +12,15 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Hashable
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import ADMISSION_WAIT_MS, ADMISSION_WAIT_MS_MAX
 from distribution_manager.core.overload.fair_queue import FairQueue, FlowId, Waiter
+from distribution_manager.core.overload.operation_costs import held_bytes
 from distribution_manager.core.overload.saturation_tracker import SaturationTracker
-from distribution_manager.core.overload.waiting_limits import WaitingBytes, WaitingCalls
+from distribution_manager.core.overload.waiting_limits import COUNTED_BYTES_MIN, WaitingBytes, WaitingCalls
+from shadowq.protocol.commands import Command, ShardKey
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.saturation import MANAGER_CPU, MANAGER_MEMORY, Bottleneck
 
@@ -40,6 +42,14 @@ def _holder(flow: FlowId) -> Hashable:
     return _UNVERIFIED if flow[0].endswith(_UNVERIFIED) else flow[:2]
 
 
+class Operation(Protocol):
+    key: str
+    shard: ShardKey
+    command: Command | None
+    size_bytes: int
+    admitted_bytes: int
+
+
 class Decision(enum.Enum):
     RUN = "run"
     WAIT = "wait"
@@ -56,8 +66,30 @@ class Admission:
         self.cpu = Bottleneck(MANAGER_CPU, env.me.manager)
         self.memory = Bottleneck(MANAGER_MEMORY, env.me.manager)
         self._env = env
+        self._forwarded_bytes = WaitingBytes()
+        """Other managers have admitted these operations, so our own clients must not crowd them out."""
+        self._waiting_since_ms = 0
         self._backlogs: dict[FlowId, tuple[int, Bottleneck]] = {}
         """How much each flow has waiting for its paths, and for what."""
+
+    def take_memory(self, request: Operation, *, is_forwarded: bool = False) -> bool:
+        """Whether an operation's messages fit into memory until its answer. If so, ``release_memory`` must follow."""
+        if request.size_bytes < COUNTED_BYTES_MIN:
+            return True
+        size_bytes, room = held_bytes(request.command), self._forwarded_bytes if is_forwarded else self.waiting_bytes
+        if not room.admit((request.key, request.shard), size_bytes):
+            return False
+        request.admitted_bytes = size_bytes
+        return True
+
+    def release_memory(self, request: Operation, *, is_forwarded: bool = False) -> None:
+        room = self._forwarded_bytes if is_forwarded else self.waiting_bytes
+        room.release((request.key, request.shard), request.admitted_bytes)
+
+    @property
+    def is_flooded(self) -> bool:
+        """Whether calls have been waiting without a break for longer than a burst may take to drain."""
+        return self.waiting_calls.count > 0 and self._env.now.monotonic_ms - self._waiting_since_ms >= ADMISSION_WAIT_MS
 
     def decide(self, queue: FairQueue[Any], waiter: Waiter[Any], reserve: int = 0) -> Decision:
         """With WAIT, the call is in the queue. ``reserve``: the cost that may still pass it."""
@@ -68,6 +100,8 @@ class Admission:
             return Decision.REFUSE
         if not self.waiting_bytes.admit(_holder(waiter.flow), waiter.size_bytes):
             return Decision.REFUSE
+        if not self.waiting_calls.count:
+            self._waiting_since_ms = self._env.now.monotonic_ms
         self.waiting_calls.count += waiter.calls
         queue.push(waiter, self._env.now.monotonic_ms)
         return Decision.WAIT

@@ -12,8 +12,6 @@ from shadowq.protocol.saturation import MANAGER_CPU, Bottleneck
 
 REST_INTERVAL_MS, REST_MS = 2_000, 800
 """While a replica lags, a flood rests for so long in each interval, at the same Unix time in all managers."""
-FLOODED_AFTER_MS, FLOODED_WAIT_MS = 5_000, 1_500
-"""A backlog that lasts so long is no burst. One in another queue counts if its calls wait for longer than a rest."""
 TRIAL_INTERVAL_MS, TRIAL_MS = 60_000, 20_000
 """There are no rests for so long in each interval. Otherwise they would keep up the backlog of a load that fits."""
 NAME_KEPT_MS = 5_000
@@ -26,6 +24,7 @@ class Path:
         self.queue = FairQueue[PacedRequest]()
         self.reserve_used = 0
         self.leaves_room = False
+        """Whether it rests now and then: this manager is flooded, and one of the nodes lags."""
         self.used_ms = self.passed_ms = env.now.monotonic_ms
         """When the last acknowledgement came, and when its operation was sent."""
         self.alarm_ms = inf
@@ -33,15 +32,6 @@ class Path:
         self.bottleneck = Bottleneck(MANAGER_CPU, env.me.manager)
         self._env = env
         self._named_ms = 0
-
-    def review_room(self) -> None:
-        """A flood may wait for the CPU, so that this path's own queue is often empty."""
-        env = self._env
-        has_backlog = bool(self.queue.flows) and env.now.monotonic_ms - self.queue.since_ms >= FLOODED_AFTER_MS
-        is_overloaded = any(
-            one.lasted_ms >= FLOODED_AFTER_MS and one.wait_ms >= FLOODED_WAIT_MS for one in env.saturations
-        )
-        self.leaves_room = (has_backlog or is_overloaded) and self._has_lagging_node()
 
     def rest_ms(self) -> int:
         """How much longer its queue leaves the path to a lagging replica."""
@@ -51,7 +41,7 @@ class Path:
         left_ms = REST_INTERVAL_MS - unix_ms % REST_INTERVAL_MS
         return left_ms if left_ms <= REST_MS and unix_ms % TRIAL_INTERVAL_MS >= TRIAL_MS else 0
 
-    def _has_lagging_node(self) -> bool:
+    def has_lagging_node(self) -> bool:
         if self.owner == self._env.me.manager:
             return any(map(self._env.lags, self.nodes))
         link = self._env.links.managers.get(self.owner)

@@ -25,8 +25,7 @@ from distribution_manager.core.limits import (
     UNREACHED_MS,
 )
 from distribution_manager.core.overload.admission import Admission
-from distribution_manager.core.overload.operation_costs import held_bytes, size_of
-from distribution_manager.core.overload.waiting_limits import COUNTED_BYTES_MIN, WaitingBytes
+from distribution_manager.core.overload.operation_costs import size_of
 from distribution_manager.core.queue_config.shard_layout import further_shards
 from distribution_manager.core.routing.flow_control import FlowControl
 from distribution_manager.core.routing.nearby_replica import HEARD_MS, NearbyReplicas, catch_up_ms, delivery_timeout_ms
@@ -160,9 +159,7 @@ class Router:
         """When a third manager last brought an answer of the shard's owner, within NO_PROGRESS_MS."""
         self.lost_ms: dict[ShardKey, int] = {}
         """When this manager ceased to own each shard, within REDIRECTS_MS."""
-        self._waiting_bytes = admission.waiting_bytes
-        self._passing_bytes = WaitingBytes()
-        """Apart from those: other managers have admitted these requests, and our clients must not crowd them out."""
+        self._admission = admission
         self._unconfirmed: dict[ShardKey, int] = {}
         """The greatest counter of a large result that replicas may still keep."""
         self._looking = False
@@ -207,7 +204,8 @@ class Router:
             earlier_ms=self._earlier_ms,
         )
         mine[counter] = request
-        if self._find_room(request, self._waiting_bytes):
+        self._measure(request)
+        if self._admission.take_memory(request):
             self.flow.offer(request)
         else:
             self.flow.refuse(request)
@@ -246,21 +244,15 @@ class Router:
         finally:
             self._earlier_ms = before_ms
 
-    def _find_room(self, request: Request, room: WaitingBytes) -> bool:
+    def _measure(self, request: Request) -> None:
         request.size_bytes = size_of(request.command)
         if request.size_bytes > self._env.links.largest_bytes:
             self._env.links.largest_bytes = request.size_bytes
-        if request.size_bytes >= COUNTED_BYTES_MIN:
-            size_bytes = held_bytes(request.command)
-            if not room.admit((request.key, request.shard), size_bytes):
-                return False
-            request.admitted_bytes = size_bytes
-        return True
 
     def ended(self, request: _ClientRequest) -> None:
         """A request of this manager's own clients needs no answer any more."""
         if request.admitted_bytes:
-            self._waiting_bytes.release((request.key, request.shard), request.admitted_bytes)
+            self._admission.release_memory(request)
         self._unlist(request)
 
     def received(self, request: _ClientRequest, batch: Batch) -> None:
@@ -335,9 +327,10 @@ class Router:
             router=self,
         )
         self._passing[connection, message.request] = request
+        self._measure(request)
         if self._env.directory.is_deleted(request.shard):
             request.finish(Verdict.GONE)
-        elif not self._find_room(request, self._passing_bytes):
+        elif not self._admission.take_memory(request, is_forwarded=True):
             request.finish(Verdict.EXPIRED)
         elif not self._own(request):
             self._redirect(request)
@@ -367,7 +360,8 @@ class Router:
         if request.finished:
             return
         request.finished = True
-        self._passing_bytes.release((request.key, request.shard), request.admitted_bytes)
+        if request.admitted_bytes:
+            self._admission.release_memory(request, is_forwarded=True)
         self._passing.pop((request.connection, request.number), None)
         if verdict is Verdict.NOT_OWNER:  # the asker would go on believing a hint that has come back to us
             self._env.directory.refute_hint(request.shard, self._env.me)

@@ -514,8 +514,7 @@ class Leader:
         for request in self._receives.admit(now_ms, self._sequencer.expected_messages):
             self._sequencer.offer(request)
         self.read_index.waiting += self._receives.give_up(self._env.now.monotonic_ms, now_ms)
-        may_throttle = self._env.version >= versions.THROTTLED_RECEIVES
-        for request in self._receives.take_starved(self._env.now.monotonic_ms, may_throttle=may_throttle):
+        for request in self._receives.take_starved(self._env.now.monotonic_ms):
             self._sequencer.offer(request)
 
     def due(self) -> None:

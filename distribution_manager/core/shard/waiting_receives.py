@@ -14,16 +14,16 @@ from heapq import heappop, heappush
 from math import inf
 
 from distribution_manager.core.cluster.manager_messages import Verdict
-from distribution_manager.core.limits import ADMISSION_WAIT_MS, ENTRY_PACE_MS, METERED_BACKLOG_BYTES
+from distribution_manager.core.limits import ENTRY_PACE_MS, METERED_BACKLOG_BYTES
 from distribution_manager.core.routing.request import Request
-from shadowq.protocol.commands import Command, Receive, Refusal, Refused, Send, Summary
+from shadowq.protocol.commands import Command, Receive, Send, Summary
 from shadowq.protocol.limits import KIB
 
 STARVED_MS = 1_000
-"""Beyond a receive's own wait."""
+"""An unmetered receive goes into the log when it has waited this much longer than its client has asked for."""
 STARVED_BYTES_MAX = 128 * KIB
 STARVED_RECEIVES_MAX = 128
-"""Per round trip: flow control does not meter them."""
+"""So many of those, with results of about that size, go into the log in one round trip."""
 
 
 def ready_change(command: Command | None) -> int:
@@ -130,11 +130,11 @@ class WaitingReceives:
         ended = [self.parked.pop(number)[0] for number in numbers]
         return [request for request in ended if not request.finished]
 
-    def take_starved(self, monotonic_ms: int, *, may_throttle: bool) -> list[Request]:
-        """Returns long overdue receives, for the log to answer. Call it after ``give_up``.
+    def take_starved(self, monotonic_ms: int) -> list[Request]:
+        """Returns overdue receives, for the log to answer. Call it after ``give_up``.
 
-        A queue never looks empty if messages come back, or become due, as quickly as they are taken. If more
-        receives compete for those than the log can answer in time, the rest are throttled.
+        A queue never looks empty if messages come back, or become due, as quickly as they are taken. If many receives
+        compete for those, the excess goes back to its managers, whose flow control meters it or refuses it.
         """
         summary, size_bytes = self.summary, 0.0
         if not self._overdue or summary is None or summary.seq <= self._starved_after_seq:
@@ -142,13 +142,11 @@ class WaitingReceives:
         starved: list[Request] = []
         for number in filter(self.parked.__contains__, self._overdue):
             request, seq = self.parked[number]
-            fits = size_bytes < STARVED_BYTES_MAX and len(starved) < STARVED_RECEIVES_MAX
-            wait_ms = STARVED_MS if fits else ADMISSION_WAIT_MS if may_throttle else inf
-            if summary.seq <= seq or monotonic_ms < request.wait_until_ms + wait_ms:
-                break
+            if summary.seq <= seq or (request.unmetered and monotonic_ms < request.wait_until_ms + STARVED_MS):
+                continue
             del self.parked[number]
-            if not fits:
-                request.finish(Verdict.DONE, Refused(Refusal.WAITING_FULL))
+            if request.unmetered and (size_bytes >= STARVED_BYTES_MAX or len(starved) >= STARVED_RECEIVES_MAX):
+                request.finish(Verdict.BACKLOG, summary=summary)
             elif not request.finished:
                 size_bytes += summary.held_bytes * min(1, -ready_change(request.command) / max(1, summary.held))
                 self._starved_after_seq = self._last_seq

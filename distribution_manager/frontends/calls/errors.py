@@ -69,7 +69,6 @@ _CODES: dict[Code, type[Exception] | tuple[type[Exception], ...]] = {
 _REFUSALS = {
     RefusalReason.TOO_MANY_IN_FLIGHT: Code.RESOURCE_EXHAUSTED,
     RefusalReason.OVERLOADED: Code.RESOURCE_EXHAUSTED,
-    RefusalReason.CONTENDED: Code.RESOURCE_EXHAUSTED,
     RefusalReason.NO_ROOM: Code.UNAVAILABLE,
     RefusalReason.FULL: Code.UNAVAILABLE,
     RefusalReason.OUTBOX_FULL: Code.UNAVAILABLE,

@@ -277,8 +277,6 @@ def refusal_error(reason: RefusalReason, receipt: str = "") -> SqsError:  # noqa
     match reason:
         case RefusalReason.TOO_MANY_IN_FLIGHT:
             return SqsError(errors.OVER_LIMIT, reason.value)
-        case RefusalReason.CONTENDED:
-            return SqsError(errors.REQUEST_THROTTLED, reason.value)
         case (
             RefusalReason.NO_ROOM
             | RefusalReason.FULL

@@ -25,13 +25,9 @@ def test_equally_busy_links_do_not_take_turns(backlog_ms, later_ms, resource, na
     assert path.bottleneck.where == named
 
 
-@pytest.mark.parametrize(
-    ("lasted_ms", "wait_ms", "lags", "rest_ms"),
-    [(5_000, 4_000, True, 500), (5_000, 4_000, False, 0), (3_000, 3_000, True, 0), (60_000, 800, True, 0)],
-    ids=["flood", "no lag", "burst", "only rests"],
-)
-def test_a_flood_that_waits_for_the_cpu_rests_for_a_lagging_replica_too(lasted_ms, wait_ms, lags, rest_ms):
-    env = Mock(saturations=[Mock(lasted_ms=lasted_ms, wait_ms=wait_ms)], lags=lambda _: lags, unix_ms=lambda: 21_500)
-    path = Path(env, env.me.manager, frozenset({"n"}), 0)
-    path.review_room()
+@pytest.mark.parametrize(("unix_ms", "rest_ms"), [(21_500, 500), (22_000, 0), (61_500, 0)])
+def test_a_path_rests_by_the_unix_time_except_at_the_start_of_each_minute(unix_ms, rest_ms):
+    path = Path(Mock(unix_ms=lambda: unix_ms), "m", frozenset({"n"}), 0)
+    assert path.rest_ms() == 0
+    path.leaves_room = True
     assert path.rest_ms() == rest_ms

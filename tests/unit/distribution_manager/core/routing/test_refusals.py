@@ -69,8 +69,9 @@ def test_receives_of_an_always_visible_message_get_it_or_are_throttled(manager, 
     assert world.ask(Receive(1))[1].messages[0].delivery == len(deliveries) + 1, "a refused receive takes nothing"
 
 
-def test_an_owner_sends_no_refusal_that_release_0_2_cannot_decode():
-    world = World(2, delays={("m1", peer): 100 for peer in ("b", "c", "m2")}, version=2)
+@pytest.mark.parametrize("version", [2, 3])
+def test_an_owner_leaves_refusals_for_overload_to_the_clients_manager(version):
+    world = World(2, delays={("m1", peer): 100 for peer in ("b", "c", "m2")}, version=version)
     world.run(1_000)
     assert world.ask(Send([Content("x" * 200_000)])) == DONE
     for _ in range(200):
