@@ -65,8 +65,6 @@ RETURN_MS_MAX = 2
 """Clients that get an answer usually call again at once, and each entry costs the nodes a write and a sync. So a turn
 pauses until RETURN_SHARE of the recent calls have come. The pause ends RETURN_MS_MAX after the answers, or after half
 the time that the last answered call took, if that is less."""
-CROWD_CALLS_MIN = 32
-CROWD_REMEMBERED_MS = 1_000
 
 log = logging.getLogger(__name__)
 
@@ -91,9 +89,9 @@ ORIGIN: ContextVar[Origin] = ContextVar("origin", default=NO_ORIGIN)
 class ManagerDriver:
     __slots__ = (  # without them, CPython is slow to read more than 30 attributes
         "__dict__", "__weakref__", "_after_answers", "_alarm", "_alarm_s", "_answers", "_calls", "_clock",
-        "_crowded_until_ms", "_expected_calls", "_expected_until_ms", "_has_next_round", "_in_turn", "_introduced",
+        "_expected_calls", "_expected_until_ms", "_has_next_round", "_in_turn", "_introduced",
         "_last_steps", "_loop", "_managers", "_pause", "_staged", "_tasks", "_turn_began_ms", "cluster", "coordination",
-        "core", "cpu_scheduler", "directory", "key_prefix", "links", "on_crowded", "on_event", "on_fatal", "on_greeted",
+        "core", "cpu_scheduler", "directory", "key_prefix", "links", "on_event", "on_fatal", "on_greeted",
         "on_inspected", "reach", "stopping",
     )  # fmt: skip
 
@@ -159,9 +157,6 @@ class ManagerDriver:
         self.on_fatal: Callable[[], None] = lambda: None
         """Called when a turn, the heartbeats or the watch of etcd fail. The process must end then: it would look alive,
         but could not work."""
-        self.on_crowded: Callable[[bool], None] = lambda is_crowded: None
-        """Called with each heartbeat, and as soon as it becomes true: whether many calls have lately been waiting."""
-        self._crowded_until_ms = 0
         self.on_event: Callable[[Event], None] = lambda event: log_event(event, self.key_prefix)
         """Called for what people should know."""
         self.on_inspected: Callable[[str, Inspected], None] = lambda node, answer: None
@@ -197,16 +192,9 @@ class ManagerDriver:
             self.core.env.cpu, self.core.env.cpu_running = cpu.share(), running.share()
             self.core.directory.age_ms = self._etcd_silent_ms()
             self.core.tick()
-            self._report_crowd()
             if self.core.cpu_scheduler.queue.flows:  # a bug in a front end must not end this task
                 self._loop.call_soon(self.core.cpu_scheduler.refuse_overdue)
             await asyncio.sleep(HEARTBEAT_INTERVAL_MS / 1000)
-
-    def _report_crowd(self) -> None:
-        now_ms = self.core.env.now.monotonic_ms
-        if self.core.admission.waiting_calls.count >= CROWD_CALLS_MIN:
-            self._crowded_until_ms = now_ms + CROWD_REMEMBERED_MS
-        self.on_crowded(now_ms < self._crowded_until_ms)
 
     def _etcd_silent_ms(self) -> int:
         answered_s = self.coordination.counters.last_success_s
@@ -464,11 +452,8 @@ class ManagerDriver:
 
     def _next_round(self) -> None:
         self.enter()
-        now_ms = self.core.env.now.monotonic_ms
-        if now_ms >= self._crowded_until_ms:
-            self._report_crowd()
         try:
-            self.core.cpu_scheduler.next_round(now_ms)
+            self.core.cpu_scheduler.next_round()
         finally:
             self._plan_round()
 

@@ -589,7 +589,6 @@ async def run_manager(config: ManagerConfig) -> bool:
     await manager.start()
     gc_pauses = GcPauses(shards=lambda: len(manager.driver.directory.shards))
     gc_pauses.start()
-    manager.driver.on_crowded = gc_pauses.postpone
     stopping, failed = asyncio.Event(), asyncio.Event()
 
     def fail() -> None:

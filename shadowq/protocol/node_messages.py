@@ -211,7 +211,7 @@ class Learn(Value, frozen=True, tag=8):
     source: str
     """The address of another node, ``host:port``."""
     switches: bool = False
-    """Give up a running copy from another source. Releases before 0.4 ignore it."""
+    """Give up a running copy from another source. Only managers of release 0.4 set it."""
     unreachable: tuple[str, ...] = ()
     """The addresses of the replicas that do not answer the owner. Releases before 0.5 ignore them."""
 

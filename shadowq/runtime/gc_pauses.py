@@ -13,10 +13,6 @@ from __future__ import annotations
 import gc
 from collections.abc import Callable
 
-from shadowq.protocol.limits import MIB
-from shadowq.runtime.memory_limits import MemoryLimits
-from shadowq.runtime.resident_memory import resident_bytes
-
 YOUNG_OBJECTS_MAX = 10_000
 """The youngest generation is collected after this many new objects: about a millisecond's work."""
 YOUNGER_COLLECTIONS_MAX = 2
@@ -27,10 +23,6 @@ SHARD_OBJECTS_MAX = 100
 """An idle replica has about 50."""
 COLLECTIONS_PER_COUNT = 128
 """Frozen objects are counted at most once in so many full collections, because counting walks them too."""
-POSTPONED_OBJECTS_MAX = 500_000
-POSTPONED_RESIDENT_BYTES_MAX = 512 * MIB
-POSTPONED_FREE_BYTES_MIN = 256 * MIB
-"""Collections are postponed only while every enclosing cgroup, and the machine, has this much memory left."""
 
 
 class GcPauses:
@@ -52,7 +44,6 @@ class GcPauses:
         """No fewer than are frozen: those that have died since the last count are among them."""
         self._unfrozen = True
         self._threshold = gc.get_threshold()
-        self._limits = MemoryLimits()
 
     def start(self) -> None:
         """Call this before the process loads its data."""
@@ -64,12 +55,6 @@ class GcPauses:
         gc.set_threshold(*self._threshold)
         gc.callbacks.remove(self._on_collection)
         gc.unfreeze()
-
-    def postpone(self, is_crowded: bool) -> None:
-        """To be called regularly. A collection would walk thousands of waiting calls, which end by themselves."""
-        postpones = is_crowded and 0 < resident_bytes() < POSTPONED_RESIDENT_BYTES_MAX
-        postpones = postpones and all(limit.free_bytes >= POSTPONED_FREE_BYTES_MIN for limit in self._limits.read())
-        gc.set_threshold(POSTPONED_OBJECTS_MAX if postpones else YOUNG_OBJECTS_MAX)
 
     def _on_collection(self, phase: str, info: dict[str, int]) -> None:
         if info["generation"] < 2:

@@ -36,7 +36,7 @@ PLACES: dict[str, list[tuple[Any, str]]] = {
     "checkpoint_rows": [(checkpoint_policy, "CHECKPOINT_ROWS_MAX")],
     "window_bytes": [(replication_and_commit, "WINDOW_BYTES_MAX"), (replication_and_commit, "AWAY_WINDOW_BYTES_MAX")],
     "flight_bytes": [(congestion_window, f"SIZE_BYTES_{which}") for which in ("MIN", "MAX")],
-    "round_cost": [(cpu_scheduler, f"ROUND_COST_{which}") for which in ("MIN", "FIRST")],
+    "round_cost": [(cpu_scheduler, "ROUND_COST")],
     "reserve_bytes": [(flow_control, "RESERVE_BYTES")],
     "stuck_bytes": [(flow_control, "STUCK_BYTES_MAX")],
     "admission_wait_ms": [(admission, "ADMISSION_WAIT_MS")],

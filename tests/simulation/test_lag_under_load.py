@@ -9,15 +9,15 @@ from shadow_nodes.core import retained_log
 from shadow_nodes.transfer.catch_up_download import STALL_SECONDS_MAX
 from tests.cluster.loop import SECOND
 from tests.simulation.overload.costs import Capacities
-from tests.simulation.overload.world import LoadedWorld, goodput
+from tests.simulation.overload.world import GOODPUT_MIN, LoadedWorld, goodput
 
 RATE, SIZE = 3e6, 30_000
 PER_S = RATE / SIZE
 
 
-def lag_s(world):
+def lag_s(world, per_s=PER_S):
     held = [node.core.replicas[world.shards[0]].machine.messages() for node in world.node_list]
-    return (max(held) - min(held)) / PER_S
+    return (max(held) - min(held)) / per_s
 
 
 def committed(world, node):
@@ -41,10 +41,11 @@ def flood_with_a_pause(region):
 @pytest.mark.slow
 def test_a_flood_leaves_it_room_until_it_has_caught_up():
     world, sends = flood_with_a_pause("a")
-    world.run_until(40)
-    assert lag_s(world) < 1.5
-    assert goodput(sends, 7, 15) > 0.5 * PER_S
-    assert goodput(sends, 32, 40) > 0.85 * PER_S
+    world.run_until(32)
+    assert lag_s(world) < 0.5
+    assert goodput(sends, 12, 20) > 0.5 * PER_S
+    world.run_until(38)
+    assert goodput(sends, 32, 38) > 0.93 * PER_S
 
 
 @pytest.mark.slow
@@ -70,8 +71,9 @@ def test_a_minute_after_a_replica_was_down_another_region_can_fail(monkeypatch, 
 @pytest.mark.slow
 def test_the_queue_serves_again_if_the_region_from_which_it_copies_goes_dark(monkeypatch):
     monkeypatch.setattr("tests.cluster.node.PULL_TIMEOUT_US", STALL_SECONDS_MAX * SECOND)
-    world = LoadedWorld(Capacities(link=RATE), seed=2, log_retained_bytes=1 << 29)
-    sends = world.produce("a", [0], SIZE, 0.5 * PER_S, 12)
+    monkeypatch.setattr(retained_log, "COPY_BYTES_MAX", 1 << 20)
+    world = LoadedWorld(Capacities(link=25e6), seed=2, log_retained_bytes=1 << 29)
+    sends = world.produce("c", [0], 100_000, 70, 12)  # the replica misses more than a new owner would fetch
     world.run_until(3)
     world.nodes["nb"].crash()
     world.run_until(5)
@@ -79,10 +81,12 @@ def test_the_queue_serves_again_if_the_region_from_which_it_copies_goes_dark(mon
     while not (copy := world.nodes["nb"].core.copies.requests.get(world.shards[0])):
         assert world.now_s < 7
         world.run_until(world.now_s + 0.01)
-    assert copy.source == "nc"
-    world.darken("c")
+    assert copy.source == "na"
+    world.darken("a")
+    world.run_until(world.now_s + 5)
+    assert goodput(sends, world.now_s - 1, world.now_s) > 0
     world.run_until(17)
-    assert all(call.status == "ok" and call.took_s < 5 for call in sends)
+    assert all(call.status == "ok" for call in sends)
 
 
 class ThinToC(LoadedWorld):
@@ -103,6 +107,17 @@ def test_a_replica_that_cannot_catch_up_leaves_a_flood_half_and_holds_back_no_ot
 
 
 @pytest.mark.slow
+def test_consumers_do_not_rest_with_a_flood():
+    world = ThinToC(Capacities(link=RATE))
+    sends = world.produce("a", [0], SIZE, 2 * PER_S, 30)
+    world.run_until(5)
+    receives, deletes = world.consume("a", 0, 1, 30)
+    world.run_until(30)
+    assert any(not goodput(sends, step / 10, step / 10 + 0.5) for step in range(60, 290)), "the flood rests"
+    assert max(call.took_s for call in receives + deletes if 6 < call.began_s < 29) < REST_MS / 1000
+
+
+@pytest.mark.slow
 def test_rests_do_not_keep_up_the_backlog_of_a_load_that_fits():
     world = ThinToC(Capacities(link=RATE))
     sends = world.produce("a", [0], 100_000, 0.75 * RATE / 100_000, 100)
@@ -117,6 +132,15 @@ def test_the_queue_still_moves_to_it_within_a_minute():
     world, _ = flood_with_a_pause("b")
     world.run_until(60)
     assert world.managers["mb"].core.ownership.leader(world.shards[0])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("seed", "link", "size"), [(4, 12.5e6, 1_000_000), (5, 5e6, 250_000)])
+def test_a_flood_of_large_sends_does_not_starve_the_replica_of_its_own_region(seed, link, size):
+    world = LoadedWorld(Capacities(link=link), seed=seed)
+    world.produce("b", [0], size, 2 * link / size, 12)
+    world.run_until(12)
+    assert lag_s(world, link / size) < 0.5
 
 
 @pytest.mark.slow
@@ -162,26 +186,8 @@ def test_consumers_do_without_a_substitute_that_their_manager_cannot_hear():
         assert world.now_s < 17
         world.run_until(world.now_s + 0.05)
     world.network.cut = lambda one, other: {one.name, other.name} == {"mb", "nc"}
-    world.run_until(24)
-    longest_s = 3 + REST_MS / 1000
-    assert all(call.status == "ok" and call.took_s < longest_s for call in receives if 14 < call.began_s < 21)
-    assert goodput(receives, 18, 24) > 0.5 * PER_S
-
-
-class ThinBetweenShadows(LoadedWorld):
-    def answer_copy(self, source, *arguments):
-        self.capacities = Capacities(link=RATE if source.region == "a" else RATE / 6)
-        super().answer_copy(source, *arguments)
-        self.capacities = Capacities(link=RATE)
-
-
-@pytest.mark.slow
-def test_a_copy_leaves_a_shadow_whose_link_is_too_thin():
-    world = ThinBetweenShadows(Capacities(link=RATE), seed=2, log_retained_bytes=1 << 29)
-    world.produce("a", [0], SIZE, 0.3 * PER_S, 40)
-    world.run_until(5)
-    world.nodes["nb"].crash()
-    world.run_until(15)
-    world.nodes["nb"].start()
-    world.run_until(40)
-    assert lag_s(world) < 0.1
+    world.run_until(world.now_s + 2)
+    assert not world.managers["mb"].core.router._nearby.substitute(world.shards[0])
+    world.run_until(26)
+    assert all(call.status == "ok" for call in receives if 14 < call.began_s < 21)
+    assert goodput(receives, 18, 24) > GOODPUT_MIN * PER_S, "the bodies now share one link with the log"

@@ -57,8 +57,9 @@ def test_a_queue_moves_to_its_clients_behind_a_saturated_link(is_manual):
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2])
 @pytest.mark.parametrize("region", ["b", "c"])
-def test_no_huge_send_fails_in_a_move(region, seed):
-    world = LoadedWorld(Capacities(link=12.5e6), seed=seed)
+@pytest.mark.parametrize("link", [2.5e6, 12.5e6])
+def test_no_huge_send_fails_in_a_move(link, region, seed):
+    world = LoadedWorld(Capacities(link=link), seed=seed)
     sends = flood(world, region, 1_000_000, 20)
     promote(world, 10)
     world.run_until(31)
@@ -72,4 +73,4 @@ def test_queues_that_fill_a_link_each_do_not_move_to_where_they_would_share_one(
     world = tenants.TenantsWorld(19)
     assert [(one.region, one.owner) for one in world.tenants[1:]] == [("c", "a"), ("c", "b")]
     world.run()
-    assert world.figures["goodput"][0] > 1.5
+    assert world.figures["goodput"][0] > 1.6

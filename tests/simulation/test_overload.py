@@ -112,7 +112,7 @@ def test_waiting_sends_do_not_make_replicas_keep_the_bodies_of_deleted_messages(
     world.produce(region, [0], 100_000, 200, 8)
     _, deletes = world.consume(region, 0, 2, 8)
     machine = world.node_list[0].core.replicas[world.shards[0]].machine
-    assert max(world.run_until(step / 4) or machine.kept_results_bytes() for step in range(32)) < 2e6
+    assert max(world.run_until(step / 4) or machine.kept_results_bytes() for step in range(32)) <= 1e6
     assert len(deletes) > 30
 
 
@@ -136,19 +136,6 @@ def test_a_huge_result_does_not_wait_for_a_silent_nearby_replica():
     world.network.cut_ways([way for other in world.processes for way in (("nb", other), (other, "nb"))])
     world.run_until(4.5)
     assert (receive.status, receive.messages) == ("ok", 10)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("size", "source"), [(250_000, "nb"), (50_000, "nb"), (100, "na")], ids=["full", "used", "idle"]
-)
-def test_a_replica_catches_up_over_a_link_that_the_owner_does_not_fill(size, source):
-    world = LoadedWorld(Capacities(link=5e6))
-    world.produce("a", [0], size, 40, 5)
-    world.run_until(4)
-    replication = world.managers["ma"].core.ownership.leader(world.shards[0]).replication
-    replication._copy_from_another(replication.followers["nc"])
-    assert replication.followers["nc"].source[0] == source
 
 
 @pytest.mark.slow

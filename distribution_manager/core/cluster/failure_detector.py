@@ -51,14 +51,13 @@ class RoundTrip:
     variation and a retransmission timeout together. A peer that stalls for so long therefore looks like packet loss.
     """
 
-    __slots__ = ("floor_ms", "jitter_ms", "last_queued_ms", "least_ms", "loss", "samples", "smoothed_ms", "under_way")
+    __slots__ = ("floor_ms", "jitter_ms", "least_ms", "loss", "samples", "smoothed_ms", "under_way")
 
     def __init__(self) -> None:
         self.smoothed_ms = 0.0
         self.least_ms = 0
         """The shortest lately: the distance, without retransmissions and queues. It rises by 1 ms a sample."""
         self.floor_ms = inf
-        self.last_queued_ms = 0.0
         self.jitter_ms = 0.0
         self.loss = 0.0
         self.samples = 0
@@ -76,7 +75,6 @@ class RoundTrip:
             self.smoothed_ms += (sample_ms - self.smoothed_ms) * max(_SMOOTHING, 1 / (self.samples + 1))
         self.least_ms = min(int(sample_ms), self.least_ms + 1) if self.samples else int(sample_ms)
         self.floor_ms = min(sample_ms, self.floor_ms + _FLOOR_RISE_MS)
-        self.last_queued_ms = sample_ms - self.floor_ms
         self.samples += 1
         self.under_way = max(0, self.under_way - 1)
 

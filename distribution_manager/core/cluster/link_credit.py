@@ -27,13 +27,9 @@ CREDIT_BYTES_MAX = 16 * MIB
 UNWRITTEN_BYTES_MAX = 16 * MIB
 DISK_POLL_MS = 10
 """How soon a node with more unwritten entries than that is asked again."""
-QUEUEING_MS = 30
-"""The delay that a full window adds; half the base round trip, if that is more."""
-BUSY_CPU = 0.8
-OWN_DELAY_MS = 150
-"""A manager that is so busy reads answers late. This much of their delay is not blamed on the link."""
-BASE_KEPT_MS = 5_000
-"""With the least window, a full link is drained this often: a longer route would look like a queue for ever."""
+QUEUEING_MS = 250
+"""A full window adds this much delay. It is generous, because answers also wait for a busy manager, or behind a flood
+in the other direction, and that must not starve a replica whose link has room."""
 
 assert 2 * PIECE_BYTES < CREDIT_BYTES_MIN < CREDIT_BYTES_FIRST < CREDIT_BYTES_MAX
 
@@ -43,7 +39,6 @@ class _OpenPing(NamedTuple):
     sent_bytes: int
     in_flight_bytes: int
     is_heartbeat: bool
-    measures_base: bool
 
 
 class LinkCredit:
@@ -63,21 +58,14 @@ class LinkCredit:
         self._piece_bytes = 0
         self._pings: deque[_OpenPing] = deque()
         self._base_ms = inf
-        self._drained_ms = 0
-        self._drain_to_bytes: int | None = None
 
     @property
     def is_left(self) -> bool:
         return self.sent_bytes < self._limit_bytes
 
     @property
-    def may_be_overdrawn(self) -> bool:
-        """Quiet shards share a second window, so that they do not wait for the turns of busy ones."""
-        return self.sent_bytes - self._arrived_bytes < 2 * (self._window_bytes + self._piece_bytes)
-
-    @property
     def ping_is_due(self) -> bool:
-        return self.sent_bytes - self._pinged_bytes >= self._bytes_between_pings or self._is_drained
+        return self.sent_bytes - self._pinged_bytes >= self._bytes_between_pings
 
     @property
     def _bytes_between_pings(self) -> int:
@@ -88,19 +76,13 @@ class LinkCredit:
         """Shards wait, and no Pong is to come."""
         return bool(self.waiting) and not self._pings
 
-    @property
-    def _is_drained(self) -> bool:
-        return self._drain_to_bytes is not None and self._arrived_bytes >= self._drain_to_bytes
-
     def pinged(self, now_ms: int, *, is_heartbeat: bool) -> None:
         in_flight_bytes = self.sent_bytes - self._arrived_bytes
-        self._pings.append(_OpenPing(now_ms, self.sent_bytes, in_flight_bytes, is_heartbeat, self._is_drained))
-        if self._is_drained:
-            self._drain_to_bytes, self._drained_ms = None, now_ms
+        self._pings.append(_OpenPing(now_ms, self.sent_bytes, in_flight_bytes, is_heartbeat))
         self._pinged_bytes = self.sent_bytes
         self._limit_to(self._limit_bytes)
 
-    def answered(self, pong: Pong, now_ms: int, own_cpu: float) -> bool:
+    def answered(self, pong: Pong, now_ms: int) -> bool:
         """Returns whether it answers a heartbeat."""
         pings = self._pings
         while pings and pings[0].sent_ms < pong.sent_at:
@@ -108,29 +90,25 @@ class LinkCredit:
         if not pings or pings[0].sent_ms != pong.sent_at:
             return True  # it was sent before the link counted as up
         ping = pings.popleft()
-        self._measure(ping, now_ms, own_cpu)
+        self._measure(ping, now_ms)
         self._arrived_bytes = ping.sent_bytes
-        is_draining = self._drain_to_bytes is not None and not self._is_drained
-        if is_draining or pong.unwritten_bytes > UNWRITTEN_BYTES_MAX:
+        if pong.unwritten_bytes > UNWRITTEN_BYTES_MAX:
             self._limit_to(0)
         else:  # a piece returns its credit only when all of it has arrived: the link must not idle meanwhile
             self._limit_to(self._arrived_bytes + self._window_bytes + self._piece_bytes)
         return ping.is_heartbeat
 
-    def _measure(self, ping: _OpenPing, now_ms: int, own_cpu: float) -> None:
+    def _measure(self, ping: _OpenPing, now_ms: int) -> None:
         """The window grows at once. It shrinks by at most half per round trip, and only if entries have queued."""
         took_ms, new_bytes = max(1, now_ms - ping.sent_ms), ping.sent_bytes - self._arrived_bytes
         if new_bytes >= PIECE_BYTES:
             self._piece_bytes = new_bytes
-        self._base_ms = took_ms if ping.measures_base else min(self._base_ms, took_ms)
-        target_ms = self._base_ms + max(QUEUEING_MS, self._base_ms / 2) + OWN_DELAY_MS * (own_cpu >= BUSY_CPU)
+        self._base_ms = min(self._base_ms, took_ms)
+        target_ms = self._base_ms + QUEUEING_MS
         fitting_bytes = min(max(int(ping.in_flight_bytes * target_ms / took_ms), CREDIT_BYTES_MIN), CREDIT_BYTES_MAX)
         self._window_bytes = max(self._window_bytes, fitting_bytes)
         if took_ms > target_ms and ping.in_flight_bytes - new_bytes >= PIECE_BYTES:
             self._window_bytes -= (self._window_bytes - fitting_bytes) * new_bytes // (2 * ping.in_flight_bytes)
-            is_starved = self.waiting and self._window_bytes < CREDIT_BYTES_MIN + PIECE_BYTES
-            if is_starved and self._drain_to_bytes is None and now_ms - self._drained_ms >= BASE_KEPT_MS:
-                self._drain_to_bytes = self._pinged_bytes
 
     def _limit_to(self, limit_bytes: int) -> None:
         self._limit_bytes = limit_bytes

@@ -11,7 +11,6 @@ Invariants: only a call that nobody can have executed is refused. An outage is n
 from __future__ import annotations
 
 import enum
-from collections.abc import Hashable
 from typing import Any, Protocol, TypeVar
 
 from distribution_manager.core.environment import Environment
@@ -28,18 +27,6 @@ T = TypeVar("T")
 
 BACKLOG_BYTES_MAX = 2 * MIB
 """While a flow has this much waiting for its paths, its further calls get no CPU time."""
-_UNVERIFIED = " (unverified)"
-
-
-def unverified(flow: FlowId) -> FlowId:
-    """For calls that only claim to be of this flow. They are held with it, but cannot spend its share."""
-    key, queue, priority = flow
-    return key + _UNVERIFIED, queue, priority
-
-
-def _holder(flow: FlowId) -> Hashable:
-    """All unverified calls together get the memory of one queue."""
-    return _UNVERIFIED if flow[0].endswith(_UNVERIFIED) else flow[:2]
 
 
 class Operation(Protocol):
@@ -98,7 +85,7 @@ class Admission:
             return Decision.RUN
         if waiter.refusable and flow is not None and not self.waiting_calls.has_room(flow.calls):
             return Decision.REFUSE
-        if not self.waiting_bytes.admit(_holder(waiter.flow), waiter.size_bytes):
+        if not self.waiting_bytes.admit(waiter.flow[:2], waiter.size_bytes):
             return Decision.REFUSE
         if not self.waiting_calls.count:
             self._waiting_since_ms = self._env.now.monotonic_ms
@@ -132,17 +119,16 @@ class Admission:
         if before_bytes + change_bytes:
             self._backlogs[flow] = before_bytes + change_bytes, bottleneck
         if before_bytes + change_bytes >= BACKLOG_BYTES_MAX:
-            self.held |= {flow, unverified(flow)}
-        elif flow in self.held:
-            self.held -= {flow, unverified(flow)}
+            self.held.add(flow)
+        else:
+            self.held.discard(flow)
 
     def bottleneck_of(self, flow: FlowId) -> Bottleneck:
         """What the flow's calls in the queue for the CPU really wait for."""
-        key, queue, priority = flow
-        _, bottleneck = self._backlogs.get((key.removesuffix(_UNVERIFIED), queue, priority), (0, self.cpu))
+        _, bottleneck = self._backlogs.get(flow, (0, self.cpu))
         return bottleneck
 
     def _release(self, waiter: Waiter[T]) -> Waiter[T]:
         self.waiting_calls.count -= waiter.calls
-        self.waiting_bytes.release(_holder(waiter.flow), waiter.size_bytes)
+        self.waiting_bytes.release(waiter.flow[:2], waiter.size_bytes)
         return waiter

@@ -37,9 +37,9 @@ PROBE_MS_MIN = 160
 class CongestionWindow:
     """More may be sent while ``flight`` is below ``limit``, from ``next_send_ms`` on. The caller counts the flight."""
 
-    def __init__(self, unix_ms: Callable[[], int], size: float = 0) -> None:
+    def __init__(self, unix_ms: Callable[[], int]) -> None:
         self.flight = 0
-        self.limit = self.size = max(size, SIZE_BYTES_MIN)
+        self.limit = self.size = float(SIZE_BYTES_MIN)
         self.base_ms = inf
         self.next_send_ms = 0.0
         self._unix_ms = unix_ms

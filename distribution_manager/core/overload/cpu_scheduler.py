@@ -1,29 +1,28 @@
 """Shares a manager's event loop between its clients' calls.
 
-Model: each *round* of the event loop begins calls for a budget. The others wait in a fair queue. While they do, the
-budget adapts until a round takes ROUND_MS. Heartbeats, acknowledgements and quiet calls wait for a few rounds at most.
-Invariant: a call waits under an access key only if that key has signed it, or the last call on its connection.
+Model: each *round* of the event loop begins calls for a fixed budget. The others wait in a fair queue. So heartbeats,
+acknowledgements and quiet calls wait for a few rounds at most.
+Invariant: a call waits under an access key only if that key has signed it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from distribution_manager.core.overload.admission import Admission, Decision, unverified
-from distribution_manager.core.overload.fair_queue import FairQueue, FlowId, Waiter
+from distribution_manager.core.overload.admission import Admission, Decision
+from distribution_manager.core.overload.fair_queue import FairQueue, Waiter
 from distribution_manager.core.overload.saturation_tracker import Wait
 from shadowq.protocol.limits import KIB
 from shadowq.protocol.saturation import Bottleneck
 
 CALL_COST = 8 * KIB
-"""The unit is the CPU time for one byte of a body."""
+"""Costs are in units of the CPU time for one byte of a body."""
 ENTRY_COST = 2 * KIB
-"""For each entry of a batch, and each message that a receive asks for."""
+"""Each entry of a batch adds this, and so does each message that a receive asks for."""
 SLOW_CALL_COST = 4 * CALL_COST
-"""For a call that needs an asyncio task."""
-ROUND_MS = 8
+"""A call that needs an asyncio task costs this much."""
+ROUND_COST = 128 * CALL_COST
 """Longer rounds make fewer log entries, which saves CPU time, but a quiet call waits through several of them."""
-ROUND_COST_MIN, ROUND_COST_FIRST, ROUND_COST_MAX = 16 * CALL_COST, 128 * CALL_COST, 512 * CALL_COST
 
 OnTurn = Callable[[Bottleneck | None], None]
 Ticket = Waiter[OnTurn]
@@ -31,27 +30,19 @@ Ticket = Waiter[OnTurn]
 
 
 class CpuScheduler:
-    """``left``: of this round's cost. While the round ``is_open``, a call may subtract its cost and begin."""
+    """``left`` is what remains of this round's budget."""
 
     def __init__(self, admission: Admission) -> None:
         self.queue = FairQueue[OnTurn]()
-        self.left = self._budget = ROUND_COST_FIRST
+        self.left = ROUND_COST
         self._admission = admission
-        self._full_round_ms: int | None = None
-        """When the last round began, if its budget did not suffice."""
-
-    def is_open(self) -> bool:
-        return self.left > 0 and not self.queue.flows and not self._admission.held
 
     def begins_now(self, cost: int) -> bool:
-        """The usual case. Otherwise, call ``enqueue``."""
-        if not self.is_open():
+        """Whether the round has room and nothing waits, as is usual. Otherwise, call ``enqueue``."""
+        if self.left <= 0 or self.queue.flows or self._admission.held:
             return False
         self.left -= cost
         return True
-
-    def has_backlog(self, flow: FlowId) -> bool:
-        return flow in self._admission.held or flow in self.queue.flows or unverified(flow) in self.queue.flows
 
     def enqueue(self, ticket: Ticket) -> None:
         if self._admission.decide(self.queue, ticket) is Decision.REFUSE:
@@ -68,18 +59,14 @@ class CpuScheduler:
 
     def end_turn(self) -> None:
         """Renews the budget, while no call wants a round."""
-        self.left, self._full_round_ms = self._budget, None
+        self.left = ROUND_COST
 
-    def next_round(self, now_ms: int) -> None:
-        if self._full_round_ms is not None:
-            fitting = self._budget * ROUND_MS // max(now_ms - self._full_round_ms, ROUND_MS // 2)
-            self._budget = min(max((self._budget + fitting) // 2, ROUND_COST_MIN), ROUND_COST_MAX)
-        self.left = self._budget
+    def next_round(self) -> None:
+        self.left = ROUND_COST
         while self.left > 0 and self.wants_round():
             ticket = self._admission.take_next(self.queue)
             self.left -= ticket.cost
             ticket.item(None)
-        self._full_round_ms = now_ms if self.left <= 0 else None
 
     def refuse_overdue(self) -> None:
         for ticket in self._admission.take_overdue(self.queue):

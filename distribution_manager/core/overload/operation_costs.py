@@ -2,7 +2,7 @@
 
 Model: a receive costs what it will bring back. While a shard has no backlog, that is no more than was sent, and its
 receives wait at the owner for free. With a backlog, the owner returns them (Verdict.BACKLOG). They are then *metered*,
-and do not wait for messages, until one comes back empty. Large results over a congested link have the same effect.
+and do not wait for messages, until one comes back empty.
 """
 
 from __future__ import annotations
@@ -32,9 +32,6 @@ from shadowq.protocol.limits import MESSAGE_WEIGHT_BYTES
 OPERATION_BYTES = 256
 """For its ids, and for the work that does not depend on its size."""
 SIZE_SMOOTHING = 0.25
-NEARBY_RESULT_SHARE = 1 / 8
-"""A result from this region's replica crosses no link and is not written. At its full cost, consumers in one region
-could not keep up with producers in three, since each manager's window gets about the same share."""
 
 
 def priority_of(command: Command | None) -> int:
@@ -82,6 +79,8 @@ class ReceiveSizes(dict[ShardKey, float]):
         if summary.held:
             self.setdefault(shard, summary.held_bytes / summary.held)
 
-    def hear_result(self, shard: ShardKey, cost: float, asked: int) -> None:
-        before = self.get(shard, cost / asked)
-        self[shard] = before + SIZE_SMOOTHING * (cost / asked - before)
+    def hear_result(self, shard: ShardKey, size_bytes: int, asked: int) -> None:
+        if not size_bytes:
+            self.pop(shard, None)
+        elif shard in self:
+            self[shard] += SIZE_SMOOTHING * (size_bytes / asked - self[shard])

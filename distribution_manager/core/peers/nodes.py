@@ -166,7 +166,7 @@ class NodePeers:
                 if owner is not None:
                     owner.receive(node, message)
             elif isinstance(message, Pong):
-                if env.links.credits[node].answered(message, env.now.monotonic_ms, env.cpu):
+                if env.links.credits[node].answered(message, env.now.monotonic_ms):
                     link.round_trip.add(env.now.monotonic_ms - message.sent_at)
                     env.hear_clock(node, message.clock_ms, message.sent_at)
                 env.links.hear_load(node, message.load)

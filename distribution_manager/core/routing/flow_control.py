@@ -17,9 +17,8 @@ from distribution_manager.core.environment import Environment
 from distribution_manager.core.overload.admission import Admission, Decision
 from distribution_manager.core.overload.bottleneck import bottleneck_of
 from distribution_manager.core.overload.congestion_window import BURST_MS
-from distribution_manager.core.overload.fair_queue import SENDS, FlowId, Waiter
+from distribution_manager.core.overload.fair_queue import BACKGROUND, SENDS, FlowId, Waiter
 from distribution_manager.core.overload.operation_costs import (
-    NEARBY_RESULT_SHARE,
     OPERATION_BYTES,
     ReceiveSizes,
     priority_of,
@@ -34,9 +33,6 @@ from shadowq.protocol.saturation import Bottleneck
 
 RESERVE_BYTES = 64 * KIB
 """So much may be in flight beyond a full window, for the flows that have nothing waiting."""
-LARGE_RESULT_BYTES = 2 * KIB
-CONGESTED_MS = 50
-"""A large result starts the metering of its shard's receives if pings wait so long on the link that has brought it."""
 STUCK_MS, STUCK_LATENCIES = 500, 4
 """An operation leaves the window if its path is silent, or others overtake it, for that time plus so many latencies."""
 STUCK_BYTES_MAX = 64 * KIB
@@ -106,9 +102,8 @@ class FlowControl:
         manager, nodes = "" if owner is None else owner.manager, frozenset(known[0].nodes if known else ())
         has_two = queue is not None and is_asynchronous(queue)
         key = manager, nodes, has_two and isinstance(request.command, Send)
-        if key not in self._paths:  # after a takeover, the load is there at once
-            size = max((one.window.size for other, one in self._paths.items() if other[1:] == key[1:]), default=0)
-            self._paths[key] = Path(self._env, manager, nodes, size / 2)
+        if key not in self._paths:
+            self._paths[key] = Path(self._env, manager, nodes)
         if not has_two:
             self._known[shard] = self._paths[key]
         return self._paths[key]
@@ -155,15 +150,11 @@ class FlowControl:
 
     # --- the way out -----------------------------------------------------------------------------------------------
 
-    def received(self, request: PacedRequest, size_bytes: int, asked: int, queued_ms: float | None) -> None:
-        """Call it before ``leave``. ``queued_ms``: of the link that has brought the result; None if none has."""
-        cost = NEARBY_RESULT_SHARE * size_bytes if queued_ms is None else size_bytes
-        request.cost = OPERATION_BYTES + int(cost)
-        is_congesting = size_bytes >= LARGE_RESULT_BYTES and (queued_ms or 0) >= CONGESTED_MS
-        if asked and size_bytes and (is_congesting or request.shard in self.receive_sizes):
-            self.receive_sizes.hear_result(request.shard, cost, asked)
-        elif asked:
-            self.receive_sizes.pop(request.shard, None)
+    def received(self, request: PacedRequest, size_bytes: int, asked: int) -> None:
+        """A receive for ``asked`` messages has its result. Call it before ``leave``."""
+        request.cost = OPERATION_BYTES + size_bytes
+        if asked:
+            self.receive_sizes.hear_result(request.shard, size_bytes, asked)
 
     def leave(self, path: Path, request: PacedRequest, acknowledged: bool) -> None:
         """The request has ended, or has to find another way."""
@@ -201,9 +192,13 @@ class FlowControl:
             due_ms = min(now_ms, path.alarm_ms)  # a busy event loop is late, and must not lower the paced rate
             if path.alarm_ms <= now_ms:
                 path.alarm_ms = inf
+            resting = {flow for flow in path.queue.flows if flow[2] in (SENDS, BACKGROUND)} if rest_ms else ()
             while path.queue.flows and window.flight < window.limit:
-                if rest_ms or (window.flight and window.next_send_ms > now_ms):
-                    self._resume_at(path, max(now_ms + rest_ms, int(window.next_send_ms) + BURST_MS // 2))
+                if not path.queue.has_turn(resting):
+                    self._resume_at(path, now_ms + rest_ms)
+                    break
+                if window.flight and window.next_send_ms > now_ms:
+                    self._resume_at(path, int(window.next_send_ms) + BURST_MS // 2)
                     break
                 waiter = self._admission.take_next(path.queue)
                 waiter.item.queued_ms = waiter.item.excused_ms
@@ -224,7 +219,7 @@ class FlowControl:
         self._dispatch(request)
 
     def _resume_at(self, path: Path, at_ms: int) -> None:
-        if path.alarm_ms == inf:
+        if at_ms < path.alarm_ms:
             path.alarm_ms = at_ms
             self._env.timers.at(at_ms, lambda: self.opened.setdefault(path))
 

@@ -18,9 +18,9 @@ NAME_KEPT_MS = 5_000
 
 
 class Path:
-    def __init__(self, env: Environment, owner: str, nodes: frozenset[str], size: float) -> None:
+    def __init__(self, env: Environment, owner: str, nodes: frozenset[str]) -> None:
         self.owner, self.nodes = owner, nodes
-        self.window = CongestionWindow(env.unix_ms, size)
+        self.window = CongestionWindow(env.unix_ms)
         self.queue = FairQueue[PacedRequest]()
         self.reserve_used = 0
         self.leaves_room = False

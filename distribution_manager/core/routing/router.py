@@ -260,14 +260,12 @@ class Router:
             return
         size_bytes = weight_bytes([one.content for one in batch.messages])
         links = self._env.links
-        link = links.nodes.get(request.nearby) if request.is_answered else links.managers.get(request.forwarded_to)
-        is_local = request.is_answered and (link is None or link.region == self._env.region)
-        is_forwarded = bool(request.forwarded_to) and not is_local
-        queued_ms = (link.round_trip.last_queued_ms if link else 0.0) if is_forwarded else None
-        self.flow.received(request, size_bytes, request.command.max_messages, queued_ms)
-        self._env.links.largest_bytes = max(self._env.links.largest_bytes, size_bytes)
-        if is_forwarded:
-            self._env.links.result_bytes += size_bytes
+        nearby = links.nodes.get(request.nearby)
+        is_local = request.is_answered and (nearby is None or nearby.region == self._env.region)
+        self.flow.received(request, size_bytes, request.command.max_messages)
+        links.largest_bytes = max(links.largest_bytes, size_bytes)
+        if request.forwarded_to and not is_local:
+            links.result_bytes += size_bytes
         if size_bytes >= CONFIRMED_RESULT_BYTES_MIN:
             self._confirm_soon(request)
 

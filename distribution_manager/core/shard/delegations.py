@@ -77,7 +77,7 @@ def substitute_for(request: Request, env: Environment, replication: Replication)
         return ""
     regions = {node: env.links.nodes[node].region for node in replication.followers if env.linked(node)}
     own = next((node for node, region in regions.items() if region == request.region), "")
-    if not replication.is_held(own) or (request.is_delegated and request.nearby == own):
+    if own not in replication.lags() or (request.is_delegated and request.nearby == own):
         return ""
     current = (one.node for one in replication.current_voters() if one.node != own)
     return next((node for node in current if regions.get(node, env.region) != env.region), "")

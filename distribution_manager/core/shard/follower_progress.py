@@ -12,8 +12,6 @@ import enum
 
 from distribution_manager.core.cluster.link_credit import LinkCredit
 
-LOSING_MS_MIN = 5_000
-
 
 class FollowerState(enum.Enum):
     AWAY = "away"
@@ -25,29 +23,9 @@ class FollowerState(enum.Enum):
     """Copying from another node."""
 
 
-class CopyProgress:
-    """Of a follower that copies. ``is_direct``: a shadow was too slow for it, so it copies over the owner's link."""
-
-    def __init__(self, held_seq: int, commit_seq: int, now_ms: int) -> None:
-        self.is_direct = False
-        self._began_ms, self._held_seq, self._lag = now_ms, held_seq, commit_seq - held_seq
-        self._losing_since_ms: int | None = None
-
-    def keeps_losing(self, held_seq: int, commit_seq: int, now_ms: int) -> bool:
-        """A long copy gets as much patience as it has taken, since another source may have to send a new snapshot."""
-        if held_seq <= self._held_seq:  # a snapshot shows no progress
-            return False
-        lag_before, self._held_seq, self._lag = self._lag, held_seq, commit_seq - held_seq
-        if self._lag < lag_before:
-            self._losing_since_ms = None
-            return False
-        since_ms = self._losing_since_ms = self._losing_since_ms or now_ms
-        return now_ms - since_ms >= max(LOSING_MS_MIN, since_ms - self._began_ms)
-
-
 class Follower:
     __slots__ = (
-        "asked_ms", "commit_sent", "copy", "credit", "incarnation", "matched", "next_seq", "node", "source", "state",
+        "asked_ms", "commit_sent", "credit", "incarnation", "matched", "next_seq", "node", "source", "state",
     )  # fmt: skip
 
     def __init__(self, node: str, credit: LinkCredit) -> None:
@@ -64,11 +42,10 @@ class Follower:
         """When a probe, a Fence or a Learn was last sent. It is repeated if no answer comes."""
         self.source = ("", 0)
         """The node that the follower was last asked to copy from, and ``matched`` at that time."""
-        self.copy: CopyProgress | None = None
 
     def leave(self) -> None:
         """The link is down, or the replica is quarantined."""
-        self.state, self.copy = FollowerState.AWAY, None
+        self.state = FollowerState.AWAY
 
     def fence(self, now_ms: int) -> None:
         """The node is asked to promise the token, and to say what it holds."""
@@ -85,7 +62,7 @@ class Follower:
         self.asked_ms = now_ms
 
     def stream(self) -> None:
-        self.state, self.copy = FollowerState.STREAMING, None
+        self.state = FollowerState.STREAMING
 
     def learn(self, source: str, now_ms: int) -> None:
         """The follower copies from ``source``; "" if no node has what it lacks."""

@@ -21,9 +21,9 @@ from distribution_manager.core.cluster.quorum import JointQuorum, quorum
 from distribution_manager.core.cluster.records import ReplicaId
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import LEARN_RETRY_MS, TAKEOVER_RETRY_MS, WINDOW_BYTES_MAX
-from distribution_manager.core.shard.follower_progress import CopyProgress, Follower, FollowerState
+from distribution_manager.core.shard.follower_progress import Follower, FollowerState
 from shadowq.protocol.commands import ShardKey
-from shadowq.protocol.limits import KIB, MIB
+from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Append, Appended, Fence, Fenced, Gap, Learn, Position, Token
 
 AWAY_WINDOW_BYTES_MAX = 2 * MIB
@@ -35,10 +35,8 @@ LEARNING_WINDOW_BYTES_MAX = 8 * MIB
 KEPT_WINDOWS_BYTES_MAX = 192 * MIB
 """The windows of all shards with a follower that lags, for whatever reason. Each takes half of what the others leave,
 at most, so busy shards end with equal shares, and there is room for another."""
-QUIET_ENTRIES_MAX, QUIET_BYTES_MAX = 32, 32 * KIB
-"""A shard whose follower lacks no more than this may overdraw the link's credit."""
-LAG_MS = 1_000
-"""A node lags if it has not been sent a committed entry of this age, or copies. Floods then leave it room."""
+LAG_REPORTED_MS = 1_000
+"""A node lags while it is held or copies, and for this long afterwards. Floods then leave it room: see path.py."""
 
 assert AWAY_WINDOWS_BYTES_MAX + 2 * WINDOW_BYTES_MAX <= KEPT_WINDOWS_BYTES_MAX
 
@@ -52,8 +50,6 @@ _MATCHED = attrgetter("matched")
 class WindowEntry(msgspec.Struct, frozen=True, gc=False):
     position: Position
     data: bytes
-    made_ms: int = 0
-    """On the monotonic clock; 0 for an entry of an earlier owner."""
 
 
 class _Ballot(msgspec.Struct, frozen=True, gc=False):
@@ -112,7 +108,7 @@ class Replication:
     def append(self, data: bytes) -> int:
         """Adds the next entry. Returns its sequence number."""
         self.last = Position(self.token.epoch, self.last.seq + 1, self.token.attempt)
-        self.window.append(WindowEntry(self.last, data, self._env.now.monotonic_ms))
+        self.window.append(WindowEntry(self.last, data))
         self.window_bytes += len(data)
         return self.last.seq
 
@@ -251,22 +247,13 @@ class Replication:
 
     def _copy_from_another(self, follower: Follower) -> None:
         """Has the follower copy from the node that holds most. If the last source did not help, another is chosen:
-        the follower may be unable to reach the last one. Under load, a shadow that has every commit
-        comes first: its links are probably idle. If they are too slow, the owner's node takes over."""
+        the follower may be unable to reach the last one."""
         last_source, matched_then = follower.source
         useless = last_source if matched_then == follower.matched else ""
         env = self._env
-        progress = follower.next_seq - 1, self.commit_seq, env.now.monotonic_ms
-        copy = follower.copy = follower.copy or CopyProgress(*progress)
-        switches = copy.keeps_losing(*progress) and not copy.is_direct
-        copy.is_direct |= switches
 
-        def rank(other: Follower) -> tuple[bool, bool, int, float]:
-            link = env.links.nodes.get(other.node)
-            is_elsewhere = link is not None and link.region != env.region
-            spares_link = env.uses_links and is_elsewhere and other.matched >= self.commit_seq
-            is_preferred = not is_elsewhere if copy.is_direct else spares_link
-            return switches or other.node != useless, is_preferred, other.matched, -env.distance_ms(other.node)
+        def rank(other: Follower) -> tuple[bool, int, float]:
+            return other.node != useless, other.matched, -env.distance_ms(other.node)
 
         others = (other for other in self.followers.values() if other is not follower and self._can_be_source(other))
         source = max(others, key=rank, default=None)
@@ -275,8 +262,8 @@ class Replication:
         if address and source is not None:
             self.send_commit(source.node)  # a node gives other nodes only entries that it knows to be committed
             away = (env.address(other.node) for other in self.followers.values() if other.state is _AWAY)
-            self._env.send(follower.node, Learn(self.shard, self.token, address, switches, tuple(filter(None, away))))
-            follower.credit.lags_until_ms = self._env.now.monotonic_ms + LEARN_RETRY_MS + LAG_MS
+            self._env.send(follower.node, Learn(self.shard, self.token, address, unreachable=tuple(filter(None, away))))
+            follower.credit.lags_until_ms = self._env.now.monotonic_ms + LEARN_RETRY_MS + LAG_REPORTED_MS
 
     def _can_be_source(self, follower: Follower) -> bool:
         return follower.state in _SENT_TO and follower.matched >= self.base.seq
@@ -390,9 +377,9 @@ class Replication:
             self._env.flush_soon(self.shard)  # it sets the alarm at which that is repeated
             return False
         now_ms = self._env.now.monotonic_ms
-        if follower.next_seq <= self.commit_seq and now_ms - self._entry(follower.next_seq).made_ms >= LAG_MS:
-            credit.lags_until_ms = now_ms + LAG_MS
-        if not (credit.is_left or (credit.may_be_overdrawn and self._lacks_little(follower))):
+        if follower.next_seq <= self.commit_seq:
+            credit.lags_until_ms = now_ms + LAG_REPORTED_MS
+        if not credit.is_left:
             credit.waiting[self.shard] = None
             return False
         entries = self._entries_from(follower.next_seq)
@@ -403,15 +390,6 @@ class Replication:
         if credit.ping_is_due:
             self._env.ping(follower.node)
         return follower.state is _STREAMING and follower.next_seq <= self.last.seq
-
-    def _entry(self, seq: int) -> WindowEntry:
-        return self.window[seq - self.base.seq - 1]
-
-    def _lacks_little(self, follower: Follower) -> bool:
-        count = self.last.seq - follower.matched
-        if count > min(QUIET_ENTRIES_MAX, len(self.window)):
-            return False
-        return sum(len(self.window[place].data) for place in range(-count, 0)) <= QUIET_BYTES_MAX
 
     def _entries_from(self, seq: int) -> list[bytes]:
         count = self.last.seq - seq + 1

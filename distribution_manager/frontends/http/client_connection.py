@@ -99,7 +99,7 @@ class HttpConnection(asyncio.Protocol):
 
     def __init__(self, server: Server) -> None:
         self.transport: asyncio.Transport | None = None
-        self.caller: str | None = None
+        self.is_authenticated = False
         self._server = server
         self._loop = server.loop
         self._reader = RequestReader(server.application.body_bytes_max, server.shape)
@@ -453,7 +453,7 @@ class HttpConnection(asyncio.Protocol):
             self._due_in(self._server.bounds.idle_seconds)
 
     def _ends_with_refusal(self, status: int) -> bool:
-        if self._most_at_a_time and self.caller is None:
+        if self._most_at_a_time and not self.is_authenticated:
             return True  # a stranger's connection would keep the buffers for TLS
         return not self._server.keeps_open(status)
 

@@ -74,8 +74,8 @@ class Problem(NamedTuple):
 
 
 class Connection(Protocol):
-    caller: str | None
-    """Whom the application has last authenticated on it. None: a stranger's connection."""
+    is_authenticated: bool
+    """Whether the application has authenticated one of its requests."""
 
     @property
     def closed(self) -> bool: ...

@@ -40,13 +40,12 @@ class SignatureAuthenticator:
     now_s: Callable[[], float] = time.time
     monotonic_s: Callable[[], float] = time.monotonic
 
-    def check_head(self, request: HttpRequest) -> Principal:
+    def check_head(self, request: HttpRequest) -> None:
         """Before the body has come: refuses requests that would be refused whatever the body is.
 
-        Returns whom the request claims to be from, which is not verified.
         Raises SqsError; UnauthenticatedError; UnreadableValueError where the access key cannot be read.
         """
-        return self._identify(request, STS if is_signed_for_sts(request) else SERVICE)[1].principal
+        self._identify(request, STS if is_signed_for_sts(request) else SERVICE)
 
     def authenticate(self, request: HttpRequest, service: str = SERVICE) -> Principal:
         """Raises SqsError; UnauthenticatedError; ThrottledError; UnreadableValueError."""

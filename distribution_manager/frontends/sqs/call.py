@@ -110,7 +110,7 @@ class SharedWork(msgspec.Struct):
 class Call(msgspec.Struct, eq=False):
     """One request. ``action``: the permission that it needs. ``conditions``: what policies may ask about it.
 
-    ``query``: whether it came over the Query protocol. ``asked``: its parameters, or None while it waits undecoded.
+    ``query``: whether it came over the Query protocol. ``asked``: its parameters.
     ``number``: see Origin. ``began_s``: by ``time.perf_counter``.
     """
 

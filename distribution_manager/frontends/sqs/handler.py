@@ -18,16 +18,14 @@ from urllib.parse import unquote
 
 from distribution_manager.access.principals import Principal
 from distribution_manager.core.cluster.manager_messages import Origin, request_id_of
-from distribution_manager.core.overload.admission import unverified
 from distribution_manager.core.overload.cpu_scheduler import CALL_COST
-from distribution_manager.core.overload.fair_queue import SENDS, FlowId
 from distribution_manager.driver import ORIGIN
 from distribution_manager.frontends.http.application import Cancellable, respond_after
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem, Respond
 from distribution_manager.frontends.sqs import errors, json_codec, models, query_codec
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator, condition_keys
 from distribution_manager.frontends.sqs.call import Call, Shared
-from distribution_manager.frontends.sqs.call_costs import LARGE_BODY_BYTES, cost_of, flow_of, peek_at_send
+from distribution_manager.frontends.sqs.call_costs import cost_of, flow_of
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.decompression import Inflater
 from distribution_manager.frontends.sqs.errors import SqsError
@@ -109,24 +107,6 @@ class SqsEndpoint:
     def begin(self, request: HttpRequest, respond: Respond) -> Cancellable | None:
         began_s, number = time.perf_counter(), next(self._requests)
         record = self._new_record(number, request, request.remote)
-        may_wait_unread = len(request.body) >= LARGE_BODY_BYTES and not self._scheduler.is_open()
-        if may_wait_unread and (call := self._unread_send(request, respond, record, number, began_s)):
-            flow = call.principal.access_key_id, call.named_queue, SENDS
-            if flow[0] and flow[0] != (request.connection and request.connection.caller):
-                flow = unverified(flow)
-            return self._wait(call, flow, CALL_COST + call.body_bytes)
-        return self._begin(request, respond, record, number, began_s)
-
-    def _begin(
-        self,
-        request: HttpRequest,
-        respond: Respond,
-        record: RequestRecord,
-        number: int,
-        began_s: float,
-        *,
-        has_turn: bool = False,
-    ) -> Cancellable | None:
         query = not json_codec.is_json(request)
         if query and is_signed_for_sts(request):
             respond(request, self._identify_caller(request, record, began_s))
@@ -139,7 +119,7 @@ class SqsEndpoint:
             principal, conditions = self._authenticate(request)
             record.key = principal.access_key_id
             if request.connection is not None:
-                request.connection.caller = record.key
+                request.connection.is_authenticated = True
             body = self._inflater.body_of(request)
             operation, asked = self._decode(request, body, record, query=query)
             call = Call(
@@ -165,33 +145,12 @@ class SqsEndpoint:
             return None
         bundling = _prepare(call, operation)
         cost = cost_of(call) if bundling is None else CALL_COST + call.body_bytes
-        if has_turn or self._scheduler.begins_now(cost):
+        if self._scheduler.begins_now(cost):
             return self._run(call, bundling) or call
-        return self._wait(call, flow_of(call), cost, bundling)
+        return self._wait(call, cost, bundling)
 
-    def _unread_send(
-        self, request: HttpRequest, respond: Respond, record: RequestRecord, number: int, began_s: float
-    ) -> Call | None:
-        """A send that joins a backlog. It can only wait, or be refused. Its principal is the one that it claims."""
-        if (named := peek_at_send(request)) is None:
-            return None
-        principal = self._everyone
-        if self._authenticator is not None:
-            try:
-                principal = self._authenticator.check_head(request)
-            except Exception:  # it comes again when the request is authenticated, and is answered then
-                return None
-        operation, queue = named
-        if not self._scheduler.has_backlog((principal.access_key_id, queue, SENDS)):
-            return None
-        record.operation = operation
-        return Call(
-            self._shared, self._queues, request, principal, _NO_CONDITIONS, "SendMessage", False, None,
-            number, began_s, record, respond, Counts(1), len(request.body), named_queue=queue,
-        )  # fmt: skip
-
-    def _wait(self, call: Call, flow: FlowId, cost: int, bundling: Bundling | None = None) -> Cancellable | None:
-        call.record.key, call.named_queue, _ = flow
+    def _wait(self, call: Call, cost: int, bundling: Bundling | None) -> Cancellable | None:
+        _, call.named_queue, _ = flow = flow_of(call)
         ticket = self._queues.driver.enqueue(partial(self._after_wait, call, bundling), flow, cost, call.body_bytes)
         if call.record.unix_s:  # it was refused at once
             return None
@@ -202,12 +161,6 @@ class SqsEndpoint:
         call.ticket = None
         if refusal is not None:
             self._responses.refuse(call, OverloadedError(refusal))
-            return
-        if call.asked is None:
-            call.record.key = ""
-            call.work_alone = self._begin(
-                call.request, call.respond, call.record, call.number, call.began_s, has_turn=True
-            )
             return
         try:
             call.principal = call.principal.latest()

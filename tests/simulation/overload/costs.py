@@ -154,7 +154,7 @@ class CostlyWorld(World):
 
     def _next_round(self, manager: ManagerProcess) -> None:
         scheduler = manager.core.cpu_scheduler
-        scheduler.next_round(manager.now().monotonic_ms)
+        scheduler.next_round()
         if scheduler.queue.flows:
             manager.timer(1 if scheduler.wants_round() else MS, self._next_round, manager)
         else:

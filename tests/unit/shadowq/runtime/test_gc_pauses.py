@@ -8,9 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from shadowq.protocol.limits import MIB
-from shadowq.runtime.gc_pauses import POSTPONED_RESIDENT_BYTES_MAX, YOUNG_OBJECTS_MAX, GcPauses
-from shadowq.runtime.memory_limits import MemoryLimit, MemoryLimits
+from shadowq.runtime.gc_pauses import YOUNG_OBJECTS_MAX, GcPauses
 
 
 class Ring:
@@ -86,28 +84,3 @@ def test_no_collection_of_a_growing_process_meets_many_objects() -> None:
             assert len(gc.get_objects()) < 20 * YOUNG_OBJECTS_MAX
     finally:
         gc_pauses.stop()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("is_crowded", "resident_bytes", "cgroup_mib", "is_freed"),
-    [
-        (True, 1, 2048, False),
-        (False, 1, 2048, True),
-        (True, POSTPONED_RESIDENT_BYTES_MAX, 2048, True),
-        (True, 0, 2048, True),
-        (True, 100 * MIB, 400, False),
-        (True, 300 * MIB, 400, True),
-    ],
-)
-def test_overload_postpones_collections_while_memory_is_known_to_allow_it(
-    gc_pauses, monkeypatch, *, is_crowded, resident_bytes, cgroup_mib, is_freed
-):
-    limits = [MemoryLimit("", mib * MIB, mib * MIB - resident_bytes) for mib in (cgroup_mib, 8192)]
-    monkeypatch.setattr(MemoryLimits, "read", lambda _: limits)
-    monkeypatch.setattr("shadowq.runtime.gc_pauses.resident_bytes", lambda: resident_bytes)
-    gc_pauses.postpone(is_crowded)
-    gone = weakref.ref(Ring())
-    for _ in range(3 * YOUNG_OBJECTS_MAX):
-        Ring()
-    assert (gone() is None) == is_freed

@@ -80,12 +80,12 @@ def test_a_slow_link_stays_full_with_a_short_queue_and_delays_nobody() -> None:
     world.flood(2, 2_000)
     assert world.done >= 190
     assert world.bytes_to_c() > 0.9 * 2_000 * LINK_BYTES_PER_MS
-    assert world.queued_ms < 150
+    assert world.queued_ms < link_credit.QUEUEING_MS + 120
     assert not world.replication(world.loud).all_keep_up
     assert set(world.replication(world.loud).lags()) == {"c"}
 
     world.call(world.quiet, Send([Content("x")]))
-    world.run(1)
+    world.run(3 * FULL_STEP_MS)  # it waits for one turn of the loud shard
     assert world.replication(world.quiet).followers["c"].next_seq > world.replication(world.quiet).last.seq
     world.run(3_000)
     assert world.log_end(world.loud) == world.replication(world.loud).last.seq
@@ -93,8 +93,7 @@ def test_a_slow_link_stays_full_with_a_short_queue_and_delays_nobody() -> None:
 
 
 @pytest.mark.slow
-def test_a_longer_route_is_not_taken_for_a_queue(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(link_credit, "BASE_KEPT_MS", 2_500)
+def test_a_longer_route_is_not_taken_for_a_queue() -> None:
     world = NarrowWorld("c")
     world.further_ms["m1", "c"] = 150
     world.flood(2, 2_500)

@@ -5,11 +5,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from distribution_manager.core.overload.admission import BACKLOG_BYTES_MAX, Admission, unverified
-from distribution_manager.core.overload.cpu_scheduler import CALL_COST, ROUND_MS, CpuScheduler
+from distribution_manager.core.overload.admission import BACKLOG_BYTES_MAX, Admission
+from distribution_manager.core.overload.cpu_scheduler import CALL_COST, ROUND_COST, CpuScheduler
 from distribution_manager.core.overload.fair_queue import SENDS, Waiter
 from distribution_manager.frontends.http.handshakes import admit_handshake
-from shadowq.protocol.limits import MIB
 from shadowq.protocol.saturation import DISK, Bottleneck
 
 LOUD, QUIET = ("key", "loud", SENDS), ("key", "quiet", SENDS)
@@ -33,25 +32,22 @@ class Manager:
     def round(self, call_ms=0.1):
         """Returns how many calls it has begun."""
         before = len(self.begun)
-        self.scheduler.next_round(self.now.monotonic_ms)
+        self.scheduler.next_round()
         self.now.monotonic_ms += max(1, round(call_ms * (len(self.begun) - before)))
         return len(self.begun) - before
 
 
-@pytest.mark.parametrize("call_ms", [0.03, 0.1, 0.4])
-def test_rounds_take_the_same_time_on_a_quick_and_on_a_slow_processor(call_ms):
-    manager = Manager()
-    manager.offer(LOUD, 6_000)
-    counts = [manager.round(call_ms) for _ in range(15)]
-    assert counts[-1] * call_ms == pytest.approx(ROUND_MS, rel=0.15)
+def test_a_round_begins_calls_for_its_budget():
+    manager, fitting = Manager(), ROUND_COST // CALL_COST
+    manager.offer(LOUD, 2 * fitting + 1)
+    assert [manager.round() for _ in range(3)] == [fitting, fitting, 1]
 
 
 def test_a_flow_with_a_backlog_for_its_path_gets_no_turn_and_is_refused_by_that_name():
     manager, disk = Manager(), Bottleneck(DISK, "n")
     manager.admission.count_backlog(LOUD, BACKLOG_BYTES_MAX, disk)
     assert not manager.scheduler.begins_now(CALL_COST)
-    for flow in (LOUD, unverified(LOUD)):
-        manager.offer(flow)
+    manager.offer(LOUD, 2)
     for manager.now.monotonic_ms in range(0, 5_000, 500):
         manager.offer(QUIET)
         manager.round()
@@ -70,15 +66,6 @@ def test_a_held_flow_goes_on_when_its_backlog_shrinks_and_has_saved_no_share():
     count = manager.round()
     assert manager.begun[-count:].count(LOUD) == pytest.approx(count / 2, rel=0.5)
     assert QUIET in manager.begun[-10:]
-
-
-def test_made_up_names_of_unverified_calls_leave_half_the_memory_to_others():
-    manager = Manager()
-    for number in range(1_000):
-        manager.offer(unverified(("key", f"q{number}", SENDS)), size_bytes=MIB)
-    assert len(manager.refused) == 1_000 - 256
-    manager.offer(LOUD, 100, MIB)
-    assert len(manager.refused) == 1_000 - 256
 
 
 def test_handshakes_get_a_fifth_of_a_saturated_manager_and_are_closed_after_their_time():

@@ -13,13 +13,11 @@ from distribution_manager.access.bearer_tokens import UnauthenticatedError
 from distribution_manager.access.principals import Principal
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.limits import ADMISSION_WAIT_MS_MAX
-from distribution_manager.core.overload import cpu_scheduler, waiting_limits
+from distribution_manager.core.overload import waiting_limits
 from distribution_manager.core.overload.congestion_window import SIZE_BYTES_MIN
-from distribution_manager.core.overload.cpu_scheduler import CALL_COST, ROUND_COST_FIRST
-from distribution_manager.core.overload.fair_queue import RECEIVES, SENDS
+from distribution_manager.core.overload.cpu_scheduler import CALL_COST, ROUND_COST
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.frontends.calls.callers import Caller, Gate
-from distribution_manager.frontends.http.messages import Headers, HttpRequest
 from distribution_manager.queues.errors import OverloadedError
 from tests.unit.distribution_manager.frontends.sqs.test_request_bundling import (
     CONFIG,
@@ -30,13 +28,12 @@ from tests.unit.distribution_manager.frontends.sqs.test_request_bundling import 
 )
 from tests.unit.distribution_manager.memory_manager import start_memory_manager
 
-ROUND = ROUND_COST_FIRST // CALL_COST
+ROUND = ROUND_COST // CALL_COST
 LARGE = "x" * SIZE_BYTES_MIN
 
 
 @pytest.fixture
 async def sqs(monkeypatch):
-    monkeypatch.setattr(cpu_scheduler, "ROUND_COST_MAX", ROUND_COST_FIRST)  # the clock stands still
     manager = await start_memory_manager(AccessControl(CONFIG.region, CONFIG.account))
     for name in ("q", "quiet"):
         await manager.queues.create_queue(name, {}, {})
@@ -139,50 +136,6 @@ async def test_a_call_that_has_waited_too_long_is_refused_logged_and_not_stored(
     assert sqs.manager.core.admission.waiting_bytes.total == await stored(sqs) == 0
 
 
-def large_send(sqs, *, signed_before, respond, backlog=True):
-    """It finds a receive waiting, and a send if there is a ``backlog``."""
-    sqs.manager.core.cpu_scheduler.left = 0
-    for priority in (RECEIVES, SENDS) if backlog else (RECEIVES,):
-        sqs.manager.enqueue(lambda _: None, ("a", "q", priority), CALL_COST, 0)
-    headers = Headers({"x-amz-target": "AmazonSQS.SendMessage", "key": "a"})
-    body = json.dumps({"MessageBody": LARGE, "QueueUrl": "http://localhost/000000000000/q"}).encode()
-    request = HttpRequest("POST", "/", headers, body, connection=Mock(caller=signed_before))
-    request.connection.has_hung_up.return_value = False
-    return sqs.application.begin(request, lambda _, response: respond(response.status))
-
-
-@pytest.mark.parametrize(("signed_before", "key"), [("a", "a"), ("b", "a (unverified)"), (None, "a (unverified)")])
-async def test_a_large_send_is_verified_at_its_turn_and_waits_under_a_key_only_on_that_keys_connection(
-    sqs, signed_before, key
-):
-    sqs.authenticate, answered = Mock(wraps=sqs.authenticate), asyncio.Future()
-    large_send(sqs, signed_before=signed_before, respond=answered.set_result)
-    assert sqs.manager.core.cpu_scheduler.queue.flows[key, "q", SENDS].cost > len(LARGE)
-    assert not sqs.authenticate.called
-    assert (await answered, await stored(sqs)) == (200, 1)
-    assert [one.key for one in sqs.log.successes] == ["a"]
-
-
-async def test_a_large_send_with_a_wrong_signature_is_not_stored_or_billed_after_its_wait(sqs):
-    sqs.authenticate, answered = Mock(side_effect=UnauthenticatedError("forged")), asyncio.Future()
-    large_send(sqs, signed_before="a", respond=answered.set_result)
-    assert (await answered, await stored(sqs), sqs.meter.table) == (403, 0, {})
-    assert [one.key for one in sqs.log.mistakes] == [""]
-
-
-async def test_a_quiet_clients_first_large_send_does_not_wait_among_unverified_ones(sqs):
-    answered = asyncio.Future()
-    large_send(sqs, signed_before=None, respond=answered.set_result, backlog=False)
-    assert ("a", "q", SENDS) in sqs.manager.core.cpu_scheduler.queue.flows
-    assert await answered == 200
-
-
-async def test_a_large_send_whose_client_has_gone_is_dropped_unread(sqs):
-    large_send(sqs, signed_before="a", respond=pytest.fail).cancel()
-    await settle()
-    assert sqs.manager.core.admission.waiting_bytes.total == await stored(sqs) == 0
-
-
 async def test_top_sees_every_refusal(sqs):
     sqs.manager.core.admission.waiting_calls.connections_max, seen = 100, []
     sqs.meter.watcher = lambda queue, used, _: seen.extend([queue] * used.failed)
@@ -225,12 +178,6 @@ async def test_a_batch_with_too_many_entries_is_not_charged_for_them(sqs):
     refused = sqs.call("SendMessageBatch", {"Entries": entries})
     assert sqs.manager.core.cpu_scheduler.begins_now(CALL_COST)
     assert await statuses(refused) == [400]
-
-
-async def test_a_crowd_of_waiting_calls_is_reported_before_the_next_heartbeat(sqs):
-    sqs.manager.on_crowded = Mock()
-    await statuses(*(sqs.send() for _ in range(3 * ROUND)))
-    sqs.manager.on_crowded.assert_called_with(True)
 
 
 async def test_top_sees_the_refusals_of_other_front_ends_too(sqs):
