@@ -47,6 +47,7 @@ PLACES: dict[str, list[tuple[Any, str]]] = {
     "unwritten_bytes": [(link_credit, "UNWRITTEN_BYTES_MAX")],
     "ahead_ms": [(async_acks, "AHEAD_MS_MAX")],
     "ahead_messages": [(async_acks, "AHEAD_MESSAGES_MAX")],
+    "fetch_bytes": [(log_fetch, "FETCH_BYTES_MAX")],
     "fetch_entries": [(log_fetch, "FETCH_ENTRIES_MAX")],
     "entries_under_way": [(sequencer, "ENTRIES_UNDER_WAY_MAX")],
     "expire_per_entry": [(machine, "EXPIRE_PER_ENTRY_MAX")],

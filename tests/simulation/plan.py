@@ -311,7 +311,8 @@ def _basic_plan(seed: int, profile: str, random: Random) -> Plan:
             "learners": healing.choice((1, 4)),
             "shards_at_once": 1 if seed % 2 else 50,
             "log_kept_ms": 1_000 if seed % 3 else 0,
-            "deep_bytes": 1_000 if seed > 302_200 and seed % 2 else 1 << 25,  # the kept seeds stay as they were
+            # Lower seeds are kept as regression tests, and must not change.
+            **({"deep_bytes": 1_000, "fetch_bytes": 200} if seed > 302_200 and seed % 5 < 2 else {}),
         },
         queues=queues,
         clients=random.randint(3, 7),

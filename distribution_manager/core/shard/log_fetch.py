@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from distribution_manager.core.shard.replication_and_commit import WindowEntry
 from shadowq.protocol.commands import Configure, Note, Open, decode_entry
+from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Fenced, Log, Position
 
 FETCH_ENTRIES_MAX = 2_000
-"""The most entries that are fetched. A replica that lacks more than this copies from another node."""
+FETCH_BYTES_MAX = 4 * MIB
+"""About so much of the committed log is fetched at most. A replica that lacks more copies from another node."""
 
 
 class LogFetch:
@@ -47,3 +49,5 @@ class LogFetch:
                         self.replica_set = command.replica_set
                     elif isinstance(command, Configure):
                         self.queue_version = max(self.queue_version, command.queue.version)
+        if self.end.seq < fenced.committed.seq and sum(len(one.data) for one in self.entries) > FETCH_BYTES_MAX:
+            self.base, self.entries = fenced.committed, []
