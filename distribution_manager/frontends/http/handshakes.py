@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from distribution_manager.core.overload.cpu_scheduler import CALL_COST
-from distribution_manager.core.overload.fair_queue import BACKGROUND
+from distribution_manager.core.overload.fair_queue import OTHERS
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.frontends.http.listener import NewConnection
 
@@ -18,5 +18,5 @@ def admit_handshake(driver: ManagerDriver, connection: NewConnection) -> None:
         driver.enter()  # the end of the turn renews the budget
         connection.open()
     else:
-        flow = NEW_CONNECTIONS, connection.remote, BACKGROUND
+        flow = NEW_CONNECTIONS, connection.remote, OTHERS
         driver.enqueue(lambda refusal: connection.close() if refusal else connection.open(), flow, HANDSHAKE_COST, 0)

@@ -68,7 +68,7 @@ def test_a_held_flow_goes_on_when_its_backlog_shrinks_and_has_saved_no_share():
     assert QUIET in manager.begun[-10:]
 
 
-def test_handshakes_get_a_fifth_of_a_saturated_manager_and_are_closed_after_their_time():
+def test_handshakes_get_one_keys_share_of_a_saturated_manager_and_are_closed_after_their_time():
     manager, connections = Manager(), [Mock(remote="flood") for _ in range(500)]
     driver = Mock(enqueue=manager.enqueue, cpu_scheduler=manager.scheduler)
     manager.offer(LOUD, 5_000)
@@ -78,6 +78,6 @@ def test_handshakes_get_a_fifth_of_a_saturated_manager_and_are_closed_after_thei
         manager.round(call_ms=1)
     manager.scheduler.refuse_overdue()
     opened = sum(one.open.called for one in connections)
-    assert 16 * opened == pytest.approx(len(manager.begun) / 4, rel=0.1)
+    assert 16 * opened == pytest.approx(len(manager.begun), rel=0.1)
     assert opened + sum(one.close.called for one in connections) == len(connections)
     assert quiet.open.called
