@@ -13,6 +13,7 @@ from typing import NoReturn, TypeVar
 
 import uvloop
 
+from shadow_nodes.capacity.memory_limits import MemoryLimit, MemoryLimits
 from shadow_nodes.capacity.memory_pressure import watch_loading
 from shadow_nodes.config import NodeSettings, parse_arguments, with_its_source
 from shadow_nodes.copied_data_detector import RunningMark, refuse_live_copy
@@ -25,7 +26,6 @@ from shadow_nodes.store_choice import move_store, open_store
 from shadowq.net.watched_files import WatchedFiles
 from shadowq.protocol.errors import ConfigError, CorruptError, IncompleteError, NoRoomError
 from shadowq.runtime.gc_pauses import GcPauses
-from shadowq.runtime.memory_limits import MemoryLimit, MemoryLimits
 from shadowq.runtime.open_files import allow_open_files
 from shadowq.telemetry.logs import printable_lines
 from shadowq.version import VERSION

@@ -26,6 +26,7 @@ from shadow_nodes.capacity.disk_and_cpu_meter import (
     space_of_database,
     space_of_directory,
 )
+from shadow_nodes.capacity.memory_limits import MemoryLimits
 from shadow_nodes.capacity.memory_pressure import SCARCE_INTERVAL_SECONDS, MemoryMeter
 from shadow_nodes.config import COPY_BYTES_PER_SECOND_DEFAULT, NodeSettings
 from shadow_nodes.core.node import NodeConfig, NodeCore
@@ -62,7 +63,6 @@ from shadowq.protocol.ids import SESSION_BITS
 from shadowq.protocol.joining import IDENTITY_PATH, Announcement, Identity
 from shadowq.protocol.limits import SILENCE_BOUND_MS
 from shadowq.protocol.node_messages import Hello, ToManager, ToNode, decode_to_node, encode_frame
-from shadowq.runtime.memory_limits import MemoryLimits
 from shadowq.runtime.slices import one_by_one
 from shadowq.version import VERSION
 

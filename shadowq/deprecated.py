@@ -80,8 +80,6 @@ MODULES: Final = {
     "shadowq.worker.run": "shadowq.worker.run_and_shutdown",
     "shadowq.worker.declarations": "shadowq.worker.queue_declarations",
     "shadowq.contrib.kombu.topology": "shadowq.contrib.kombu.exchanges_and_queues",
-    # of release 0.4
-    "shadow_nodes.capacity.memory_limits": "shadowq.runtime.memory_limits",
 }
 """Each with all that is in it. The first that matches counts."""
 

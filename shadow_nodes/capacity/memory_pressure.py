@@ -13,10 +13,10 @@ import time
 from collections.abc import Callable
 
 from shadow_nodes.capacity import allocators
+from shadow_nodes.capacity.memory_limits import MemoryLimit, MemoryLimits
 from shadow_nodes.config import MEMORY_MAX_MIN
 from shadow_nodes.core.memory_budget import NODE_CONTENTS_BYTES_MAX, PLENTY, MemoryBudget
 from shadowq.protocol.limits import FRAME_BYTES_MAX, MIB
-from shadowq.runtime.memory_limits import MemoryLimit, MemoryLimits
 
 RESERVE_FRACTION = 0.25
 RESERVE_BYTES_MAX = 512 * MIB

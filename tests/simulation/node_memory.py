@@ -6,10 +6,10 @@ machines, so that a seed always gives the same run. Everything else that a proce
 
 from __future__ import annotations
 
+from shadow_nodes.capacity.memory_limits import MemoryLimit, MemoryLimits
 from shadow_nodes.capacity.memory_pressure import LOADING_RESERVE_FRACTION, RESERVE_FRACTION, MemoryMeter
 from shadow_nodes.core.memory_budget import ROW_MEMORY_BYTES
 from shadow_nodes.core.node import NodeCore
-from shadowq.runtime.memory_limits import MemoryLimit, MemoryLimits
 
 
 class NodeMemory(MemoryLimits):

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from shadow_nodes.capacity import allocators
+from shadow_nodes.capacity.memory_limits import MemoryLimit, MemoryLimits
 from shadow_nodes.capacity.memory_pressure import RESERVE_BYTES_MAX, MemoryMeter
 from shadow_nodes.core.memory_budget import MemoryBudget
 from shadowq.protocol.limits import MIB
-from shadowq.runtime.memory_limits import MemoryLimit, MemoryLimits
 
 TOTAL = 1024 * MIB
 RESERVE = 256 * MIB

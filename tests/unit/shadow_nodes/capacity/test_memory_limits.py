@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from shadow_nodes.capacity.memory_limits import MemoryLimit, MemoryLimits
 from shadowq.protocol.limits import MIB
-from shadowq.runtime.memory_limits import MemoryLimit, MemoryLimits
 
 MACHINE = MemoryLimit("the machine's memory", 8192 * MIB, 6000 * MIB)
 
