@@ -24,7 +24,8 @@ MANAGER_CORES = 0.25
 LOADS = (2.0, 4.0)
 BURST_ARRIVES_S, BURST_DRAINS_S = 0.1, 3.0
 LAGGING = "c"
-KILL_AT_S, RESTART_AT_S, DARK_AT_S, LAG_ENDS_AT_S = 5.0, 15.0, 75.0, 85.0
+KILL_AT_S, RESTART_AT_S, DARK_AT_S, LAG_ENDS_AT_S = 30.0, 40.0, 100.0, 110.0
+"""The replica is killed when the queue is already too deep to be copied whole within the minute."""
 STATUS_POLL_S = 2.0
 
 # --- scarce resources ------------------------------------------------------------------------------------------------

@@ -11,7 +11,7 @@ from distribution_manager.core.routing.request import Request
 from shadowq.protocol.saturation import MANAGER_CPU, Bottleneck
 
 REST_INTERVAL_MS, REST_MS = 2_000, 800
-"""While a replica lags, a flood rests for so long in each interval, at the same Unix time in all managers."""
+"""While a replica lags, a flood's sends rest for so long in each interval, at the same Unix time in all managers."""
 TRIAL_INTERVAL_MS, TRIAL_MS = 60_000, 20_000
 """There are no rests for so long in each interval. Otherwise they would keep up the backlog of a load that fits."""
 NAME_KEPT_MS = 5_000
