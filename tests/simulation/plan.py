@@ -311,8 +311,8 @@ def _basic_plan(seed: int, profile: str, random: Random) -> Plan:
             "learners": healing.choice((1, 4)),
             "shards_at_once": 1 if seed % 2 else 50,
             "log_kept_ms": 1_000 if seed % 3 else 0,
-            # Lower seeds are kept as regression tests, and must not change.
-            **({"deep_bytes": 1_000, "fetch_bytes": 200} if seed > 302_200 and seed % 5 < 2 else {}),
+            # The ranges leave out the older seeds of seeds.txt, whose runs must not change.
+            **(_SHORT_LOGS if seed % 5 < 2 and (302_200 < seed < 500_000 or seed > 10**7) else {}),
         },
         queues=queues,
         clients=random.randint(3, 7),
@@ -753,6 +753,9 @@ def _latencies(
         return 100 + int(scale * ((x1 - x2) ** 2 + (y1 - y2) ** 2) ** 0.5)
 
     return {one: {other: way(one, other) for other in regions} for one in regions}
+
+
+_SHORT_LOGS = {"deep_bytes": 1_000, "fetch_bytes": 200}
 
 
 def _bounds(random: Random) -> dict[str, int]:

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from distribution_manager.core.shard.replication_and_commit import WindowEntry
 from shadowq.protocol.commands import Configure, Note, Open, decode_entry
-from shadowq.protocol.limits import MIB
+from shadowq.protocol.limits import APPEND_BYTES_MAX
 from shadowq.protocol.node_messages import Fenced, Log, Position
 
 FETCH_ENTRIES_MAX = 2_000
-FETCH_BYTES_MAX = 4 * MIB
-"""About so much of the committed log is fetched at most. A replica that lacks more copies from another node."""
+FETCH_BYTES_MAX = APPEND_BYTES_MAX // 2
+"""Beyond these, no more committed entries are asked for. A replica that lacks them copies from another node."""
 
 
 class LogFetch:
@@ -39,7 +39,7 @@ class LogFetch:
         if not self.entries:
             self.base = message.previous
         if not message.available:
-            self.base, self.entries = fenced.committed, []
+            self._skip_committed(fenced)
         for data in message.entries:
             entry = decode_entry(data)
             if entry.seq <= fenced.last.seq:
@@ -50,4 +50,8 @@ class LogFetch:
                     elif isinstance(command, Configure):
                         self.queue_version = max(self.queue_version, command.queue.version)
         if self.end.seq < fenced.committed.seq and sum(len(one.data) for one in self.entries) > FETCH_BYTES_MAX:
-            self.base, self.entries = fenced.committed, []
+            self._skip_committed(fenced)
+
+    def _skip_committed(self, fenced: Fenced) -> None:
+        """The entries that were read may have named a replica set that a skipped one has replaced."""
+        self.base, self.entries, self.replica_set = fenced.committed, [], fenced.replica_set
