@@ -78,8 +78,10 @@ class Copies:
         self._started = 0
         self._loads: list[SnapshotLoad] = []
         self._now_ms = 0
+        self._doubted: set[str] = set()
+        """The sources whose copies have been checked since the last tick."""
         self._log_needs: dict[Replica, dict[int, int]] = {}
-        """For each replica that is copied: until when its log is kept after which seq."""
+        """For each replica that is deep or is copied: until when its log is kept after which seq."""
 
     def take_pulls(self) -> list[Pull]:
         pulls, self._pulls = self._pulls, []
@@ -87,8 +89,10 @@ class Copies:
 
     def learn(self, link: LinkId, message: Learn, replica: Replica) -> None:
         """The owner wants the replica to copy what it lacks."""
+        for source in set(message.unreachable) - self._doubted:
+            self._give_up_source(source)
         running = self.requests.get(message.shard)
-        if running is None or (self._changes_source(running, message) and not replica.installing):
+        if running is None or (message.switches and message.source != running.source and not replica.installing):
             self._started += 1
             # the last committed entry is copied again: a difference shows that the source has another history
             after_seq = max(replica.committed.seq - 1, 0)
@@ -99,10 +103,13 @@ class Copies:
         else:
             running.link, running.token = link, message.token  # the source stays: it keeps its log for this copy
 
-    def _changes_source(self, running: _LearnRequest, message: Learn) -> bool:
-        """A source has failed only if two processes miss it, because a snapshot from another one begins anew."""
-        has_failed = running.source in message.unreachable and self._now_ms - running.heard_ms >= SOURCE_SILENT_MS
-        return message.source != running.source and (message.switches or has_failed)
+    def _give_up_source(self, source: str) -> None:
+        """An owner cannot reach it. A copy that still hears it goes on, because another snapshot would begin anew."""
+        self._doubted.add(source)
+        for shard, request in list(self.requests.items()):
+            is_silent = request.source == source and self._now_ms - request.heard_ms >= SOURCE_SILENT_MS
+            if is_silent and not self._replicas[shard].installing:
+                del self.requests[shard]
 
     def resync(self, shard: ShardKey, source: str) -> None:
         """A suspended replica copies a snapshot. No owner has asked for that, or hears of it."""
@@ -236,6 +243,7 @@ class Copies:
 
     def tick(self, monotonic_ms: int) -> None:
         self._now_ms = monotonic_ms
+        self._doubted.clear()
         for replica, needs in list(self._log_needs.items()):
             for until_ms in [until_ms for until_ms in needs if until_ms <= monotonic_ms]:
                 del needs[until_ms]

@@ -36,7 +36,7 @@ class RetainedLog:
         self.expired_seq = 0
         """The log up to here goes as soon as a checkpoint covers it."""
         self.needed_after: int | None = None
-        """Other nodes' copies need the log after this seq: see Copies.keep_log."""
+        """Other nodes' copies need, or may soon need, the log after this seq: see Copies.keep_log."""
 
     def load(self, record: ReplicaRecord) -> LogIndex:
         """Begins anew with the store's log. Returns its index, which the replica appends to and this class trims."""

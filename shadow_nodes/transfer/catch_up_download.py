@@ -4,7 +4,7 @@ Model: one copy per shard at a time, and a bounded number in all. The node first
 log begins too late, it copies a snapshot. That is staged chunk by chunk, and installed by the core once it is complete.
 A snapshot for which the disk has no room (copy_limits.py) is given up, and the shard's next one waits.
 Invariant: the core gets only checked log entries and complete snapshots. Every pull ends with a report to the core,
-also if it fails, unless the core has replaced it.
+also if it fails, unless the core has given it up.
 """
 
 from __future__ import annotations
@@ -49,6 +49,8 @@ LOG_REQUEST_BYTES = 32 * MIB
 CONNECT_SECONDS_MAX = 5.0
 STALL_SECONDS_MAX = 15.0
 """A copy fails if its source sends nothing for this long."""
+WANTED_POLL_SECONDS = 0.1
+"""A copy that the core has given up ends within this time. If its source is dark, it would keep others waiting."""
 PROGRESS_SECONDS = 30.0
 """A long copy says this often in the node's log how far it is."""
 
@@ -84,26 +86,19 @@ class CatchUp:
         self._limits_log = limits_log
         self._scheme = "http" if tls is None else "https"
         self._session: aiohttp.ClientSession | None = None
-        self._running: dict[ShardKey, tuple[Pull, asyncio.Task[None]]] = {}
+        self._running: dict[ShardKey, asyncio.Task[None]] = {}
         self._queued: dict[ShardKey, Pull] = {}
         self._slots = asyncio.Semaphore(PULLS_MAX)
         self._snapshot_numbers = itertools.count(1)
         self._stager = ThreadPoolExecutor(1, "stager")
 
     def start(self, pull: Pull) -> None:
-        """Starts the copy in the background, after any other of the same shard.
-
-        One from another source is cancelled, because that source may never answer.
-        """
+        """Starts the copy in the background, after any other of the same shard."""
         if pull.shard in self._running:
             self._queued[pull.shard] = pull
-            running, task = self._running[pull.shard]
-            if running.source != pull.source and not task.cancelling():
-                log.info("copying from %s instead of %s", pull.source, running.source, extra={"shard": pull.shard})
-                task.cancel()
             return
         task = asyncio.create_task(self._run(pull), name=f"pull {pull.shard}")
-        self._running[pull.shard] = pull, task
+        self._running[pull.shard] = task
         task.add_done_callback(lambda _: self._ended(pull.shard))
 
     def _ended(self, shard: ShardKey) -> None:
@@ -114,7 +109,7 @@ class CatchUp:
 
     async def close(self) -> None:
         self._queued.clear()
-        tasks = [task for _, task in self._running.values()]
+        tasks = list(self._running.values())
         for task in tasks:
             task.cancel()
         if tasks:
@@ -128,6 +123,9 @@ class CatchUp:
     async def _run(self, pull: Pull) -> None:
         core = self._driver.core
         async with self._slots:
+            if not core.copies.is_wanted(pull):
+                return
+            self._cancel_when_unwanted(pull, self._running[pull.shard])
             try:
                 outcome = await self._copy(pull)
             except (aiohttp.ClientError, OSError, TimeoutError, ProtocolError, BrokenStreamError) as error:
@@ -137,6 +135,12 @@ class CatchUp:
             if outcome in {"failed", "no_room"}:
                 self._driver.guard(core.copies.pull_failed, pull)
             self._driver.wake()
+
+    def _cancel_when_unwanted(self, pull: Pull, task: asyncio.Task[None]) -> None:
+        if not self._driver.core.copies.is_wanted(pull):
+            task.cancel()
+        elif not task.done():
+            asyncio.get_running_loop().call_later(WANTED_POLL_SECONDS, self._cancel_when_unwanted, pull, task)
 
     async def _copy(self, pull: Pull) -> str:
         """Copies from the first of the source's endpoints that accepts a connection. Returns the outcome for metrics.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import threading
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -32,7 +33,7 @@ from shadowq.net.copy_stream import (
     unpack_log,
     unpack_snapshot,
 )
-from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.commands import ShardKey, shard_key
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Appended, Learn, Ping, Pong, Position, Token
 from tests.unit.shadow_nodes.node_harness import SECRET, SHARD, TOKEN, DecidedStore, Manager, append, sends_entry, until
@@ -104,8 +105,8 @@ async def test_catching_up_copies_committed_entries_only(start_node, connect, st
     await learn(to_target, source, 8)
     assert digest(target) == digest(source)
     assert target.core.replicas[SHARD].log.last.seq == 8
-    assert await to_target.append(9, sends_entry(9), commit=9) == 9
     await until(lambda: target.metrics.pulls == {"entries": 1, "complete": 1})
+    assert await to_target.append(9, sends_entry(9), commit=9) == 9
 
 
 async def test_a_long_log_is_copied_in_small_parts(start_node, connect, monkeypatch) -> None:
@@ -416,6 +417,24 @@ async def test_a_source_that_goes_dark_within_a_snapshot_is_replaced_at_once(sta
     assert digest(target) == digest(source)
     assert not store._staged
     assert target.driver.snapshots_copying == 0
+
+
+async def test_other_shards_copies_from_a_dark_source_give_up_their_slots(start_node, connect, monkeypatch) -> None:
+    monkeypatch.setattr(replica_catch_up, "SOURCE_SILENT_MS", 0)
+    monkeypatch.setattr(catch_up_download, "STALL_SECONDS_MAX", 3600)
+    source, target = await start_node(MemoryStore("a")), await start_node(MemoryStore("b"), node="b")
+    to_source, to_target = await connect(source), await connect(target)
+    await to_source.fence()
+    await to_source.append(1, sends_entry(1), commit=1)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        dark = f"127.0.0.1:{silent.getsockname()[1]}"
+        for number in range(2 * catch_up_download.PULLS_MAX):
+            await to_target.fence(other := shard_key(100 + number, 0))
+            await to_target.send(Learn(other, TOKEN, dark))
+        await to_target.fence()
+        await to_target.send(Learn(SHARD, TOKEN, f"127.0.0.1:{source.port}", unreachable=(dark,)))
+        await to_target.take(Appended, lambda answer: answer.shard == SHARD)
+    assert digest(target) == digest(source)
 
 
 async def test_an_unreachable_source_fails_the_pull(start_node, connect) -> None:
