@@ -1,7 +1,7 @@
 """Flow control for the log entries that all owners of a manager send to one node.
 
 Model: a Ping follows each piece of entries, and its Pong shows that all before it has arrived. The bytes in flight are
-bounded by a window: what the link delivers in its base round trip and a short queueing delay. There is no credit either
+bounded by a window: what the link delivers in its base round trip and QUEUEING_MS. There is no credit either
 while the node's disk lags. Shards without credit wait here, and get one piece at a time, in turn.
 Invariant: credit cannot leak. Whatever becomes of the entries, the answer to the next heartbeat returns it.
 """
@@ -64,6 +64,11 @@ class LinkCredit:
         return self.sent_bytes < self._limit_bytes
 
     @property
+    def may_be_overdrawn(self) -> bool:
+        """Quiet shards share a second window, so that they do not wait for the turns of busy ones."""
+        return self.sent_bytes - self._arrived_bytes < 2 * (self._window_bytes + self._piece_bytes)
+
+    @property
     def ping_is_due(self) -> bool:
         return self.sent_bytes - self._pinged_bytes >= self._bytes_between_pings
 
@@ -103,7 +108,8 @@ class LinkCredit:
         took_ms, new_bytes = max(1, now_ms - ping.sent_ms), ping.sent_bytes - self._arrived_bytes
         if new_bytes >= PIECE_BYTES:
             self._piece_bytes = new_bytes
-        self._base_ms = min(self._base_ms, took_ms)
+        was_empty = not ping.in_flight_bytes  # Then it shows the route's length, also if that has grown.
+        self._base_ms = took_ms if was_empty else min(self._base_ms, took_ms)
         target_ms = self._base_ms + QUEUEING_MS
         fitting_bytes = min(max(int(ping.in_flight_bytes * target_ms / took_ms), CREDIT_BYTES_MIN), CREDIT_BYTES_MAX)
         self._window_bytes = max(self._window_bytes, fitting_bytes)

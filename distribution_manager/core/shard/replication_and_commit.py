@@ -23,7 +23,7 @@ from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import LEARN_RETRY_MS, TAKEOVER_RETRY_MS, WINDOW_BYTES_MAX
 from distribution_manager.core.shard.follower_progress import Follower, FollowerState
 from shadowq.protocol.commands import ShardKey
-from shadowq.protocol.limits import MIB
+from shadowq.protocol.limits import KIB, MIB
 from shadowq.protocol.node_messages import Append, Appended, Fence, Fenced, Gap, Learn, Position, Token
 
 AWAY_WINDOW_BYTES_MAX = 2 * MIB
@@ -35,6 +35,8 @@ LEARNING_WINDOW_BYTES_MAX = 8 * MIB
 KEPT_WINDOWS_BYTES_MAX = 192 * MIB
 """The windows of all shards with a follower that lags, for whatever reason. Each takes half of what the others leave,
 at most, so busy shards end with equal shares, and there is room for another."""
+QUIET_ENTRIES_MAX, QUIET_BYTES_MAX = 32, 32 * KIB
+"""A shard whose follower lacks no more than this may overdraw the link's credit."""
 LAG_REPORTED_MS = 1_000
 """A node lags while it is held or copies, and for this long afterwards. Floods then leave it room: see path.py."""
 
@@ -379,7 +381,7 @@ class Replication:
         now_ms = self._env.now.monotonic_ms
         if follower.next_seq <= self.commit_seq:
             credit.lags_until_ms = now_ms + LAG_REPORTED_MS
-        if not credit.is_left:
+        if not (credit.is_left or (credit.may_be_overdrawn and self._lacks_little(follower))):
             credit.waiting[self.shard] = None
             return False
         entries = self._entries_from(follower.next_seq)
@@ -390,6 +392,12 @@ class Replication:
         if credit.ping_is_due:
             self._env.ping(follower.node)
         return follower.state is _STREAMING and follower.next_seq <= self.last.seq
+
+    def _lacks_little(self, follower: Follower) -> bool:
+        count = self.last.seq - follower.matched
+        if count > min(QUIET_ENTRIES_MAX, len(self.window)):
+            return False
+        return sum(len(self.window[place].data) for place in range(-count, 0)) <= QUIET_BYTES_MAX
 
     def _entries_from(self, seq: int) -> list[bytes]:
         count = self.last.seq - seq + 1

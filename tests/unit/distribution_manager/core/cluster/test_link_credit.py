@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from math import inf
+from unittest.mock import Mock
 
 import pytest
 
@@ -75,7 +76,7 @@ class NarrowWorld(CrowdedWorld):
 
 
 @pytest.mark.slow
-def test_a_slow_link_stays_full_with_a_short_queue_and_delays_nobody() -> None:
+def test_a_slow_link_stays_full_with_a_bounded_queue_and_delays_nobody() -> None:
     world = NarrowWorld("c")
     world.flood(2, 2_000)
     assert world.done >= 190
@@ -85,7 +86,7 @@ def test_a_slow_link_stays_full_with_a_short_queue_and_delays_nobody() -> None:
     assert set(world.replication(world.loud).lags()) == {"c"}
 
     world.call(world.quiet, Send([Content("x")]))
-    world.run(3 * FULL_STEP_MS)  # it waits for one turn of the loud shard
+    world.run(1)
     assert world.replication(world.quiet).followers["c"].next_seq > world.replication(world.quiet).last.seq
     world.run(3_000)
     assert world.log_end(world.loud) == world.replication(world.loud).last.seq
@@ -150,3 +151,12 @@ def test_results_that_are_slow_to_arrive_are_sent_once_by_each_replica_at_most()
     world.run(5_000)
     assert world.done == 1
     assert sum(isinstance(one, Answered) and bool(one.answers) for *_, one in world.sent) <= 3
+
+
+def test_an_empty_link_measures_a_much_longer_route() -> None:
+    credit = link_credit.LinkCredit()
+    for sent_ms, size_bytes, took_ms in (0, 0, 40), (1_000, 0, 500), (2_000, 2 * MIB, 500):
+        credit.sent_bytes += size_bytes
+        credit.pinged(sent_ms, is_heartbeat=True)
+        credit.answered(Mock(sent_at=sent_ms, unwritten_bytes=0), sent_ms + took_ms)
+    assert credit._window_bytes > link_credit.CREDIT_BYTES_FIRST
