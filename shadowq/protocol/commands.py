@@ -665,7 +665,7 @@ class Refusal(enum.IntEnum):
     FULL = 51
     """The messages would not fit into the shard's size."""
     WAITING_FULL = 52
-    """The client's own manager sheds load, or an owner sheds receives. It is never in a log or a result row."""
+    """The client's own manager sheds load. It is never in a log or a result row."""
     RETRIED = 60
     """The client has retried this call, and the retry was here first."""
     SKIPPED = 61

@@ -114,6 +114,8 @@ PROBES = 4
 """Pulses measure their links, and carry a LinkReport. Nodes pass messages between managers (Relay)."""
 DELEGATED_COMMITS = 4
 """The replica beside a client's manager completes a commit, and answers (Delegate, Completed)."""
+METERED_RECEIVES = 4
+"""Every manager either meters a receive, or marks it as unmetered."""
 LOANS = 4
 """A bridge's receive is no attempt, its delete is a move, and its send evicts nothing."""
 ENCRYPTION = 4

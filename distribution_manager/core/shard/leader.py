@@ -514,7 +514,8 @@ class Leader:
         for request in self._receives.admit(now_ms, self._sequencer.expected_messages):
             self._sequencer.offer(request)
         self.read_index.waiting += self._receives.give_up(self._env.now.monotonic_ms, now_ms)
-        for request in self._receives.take_starved(self._env.now.monotonic_ms):
+        all_meter = self._env.version >= versions.METERED_RECEIVES
+        for request in self._receives.take_starved(self._env.now.monotonic_ms, all_meter=all_meter):
             self._sequencer.offer(request)
 
     def due(self) -> None:
