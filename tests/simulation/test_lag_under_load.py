@@ -7,6 +7,7 @@ import pytest
 from distribution_manager.core.routing.path import REST_MS
 from shadow_nodes.core import retained_log
 from shadow_nodes.transfer.catch_up_download import STALL_SECONDS_MAX
+from shadowq.protocol.commands import Content, Send
 from tests.cluster.loop import SECOND
 from tests.simulation.overload.costs import Capacities
 from tests.simulation.overload.world import GOODPUT_MIN, LoadedWorld, goodput
@@ -104,6 +105,21 @@ def test_a_replica_that_cannot_catch_up_leaves_a_flood_half_and_holds_back_no_ot
     assert world.managers["ma"].core.env.lags("nc")
     assert goodput(sends, 6, 16) > share * PER_S
     assert times > 1 or max(call.took_s for call in sends if 6 < call.began_s < 15) < 0.3
+
+
+@pytest.mark.slow
+def test_a_small_pool_that_fills_the_link_but_not_the_window_leaves_it_room_too():
+    world, command = LoadedWorld(Capacities(link=12.5e6), seed=2), Send([Content("x" * 100_000)])
+
+    def repeat(_=None):
+        world.call("a", "", 0, command, repeat)
+
+    for _ in range(10):
+        repeat()
+    pause(world)
+    while lag_s(world, 125) > 0.5:
+        assert world.now_s < 40
+        world.run_until(world.now_s + 1)
 
 
 @pytest.mark.slow

@@ -55,7 +55,6 @@ class Admission:
         self._env = env
         self._forwarded_bytes = WaitingBytes()
         """Other managers have admitted these operations, so our own clients must not crowd them out."""
-        self._waiting_since_ms = 0
         self._backlogs: dict[FlowId, tuple[int, Bottleneck]] = {}
         """How much each flow has waiting for its paths, and for what."""
 
@@ -73,11 +72,6 @@ class Admission:
         room = self._forwarded_bytes if is_forwarded else self.waiting_bytes
         room.release((request.key, request.shard), request.admitted_bytes)
 
-    @property
-    def is_flooded(self) -> bool:
-        """Whether calls have been waiting without a break for longer than a burst may take to drain."""
-        return self.waiting_calls.count > 0 and self._env.now.monotonic_ms - self._waiting_since_ms >= ADMISSION_WAIT_MS
-
     def decide(self, queue: FairQueue[Any], waiter: Waiter[Any], reserve: int = 0) -> Decision:
         """With WAIT, the call is in the queue. ``reserve``: the cost that may still pass it."""
         flow = queue.flows.get(waiter.flow)
@@ -87,14 +81,12 @@ class Admission:
             return Decision.REFUSE
         if not self.waiting_bytes.admit(waiter.flow[:2], waiter.size_bytes):
             return Decision.REFUSE
-        if not self.waiting_calls.count:
-            self._waiting_since_ms = self._env.now.monotonic_ms
         self.waiting_calls.count += waiter.calls
         queue.push(waiter, self._env.now.monotonic_ms)
         return Decision.WAIT
 
     def take_next(self, queue: FairQueue[T]) -> Waiter[T]:
-        """The call whose turn it is. The queue must not be empty."""
+        """The call whose turn it is. The queue's ``has_turn`` must be true."""
         return self._release(queue.pop(self._env.now.monotonic_ms))
 
     def take_overdue(self, queue: FairQueue[T]) -> list[Waiter[T]]:

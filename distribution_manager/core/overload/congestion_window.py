@@ -45,6 +45,7 @@ class CongestionWindow:
         self._unix_ms = unix_ms
         self._latency_ms = 0.0
         """The mean over about the last window."""
+        self._least_ms = inf
         self._next_probe_ms = 0
         self._probe_ms = self._probe_end_ms = -inf
         self._probed_ms = inf
@@ -55,7 +56,7 @@ class CongestionWindow:
         took_ms = now_ms - sent_ms or 1
         weight = min(1, cost / self.size) if self._latency_ms else 1
         self._latency_ms += weight * (took_ms - self._latency_ms)
-        self.base_ms = min(self.base_ms, took_ms)
+        self.base_ms, self._least_ms = min(self.base_ms, took_ms), min(self._least_ms, took_ms)
         if self._probe_ms <= sent_ms < self._probe_end_ms:
             self._probed_ms = min(self._probed_ms, took_ms)
         else:
@@ -76,6 +77,11 @@ class CongestionWindow:
             error = 1.0
         if error < 0 or (is_limiting and self.flight + cost >= self.size / 2):
             self.size = min(max(self.size + GAIN * error * cost, SIZE_BYTES_MIN), SIZE_BYTES_MAX)
+
+    def had_standing_queue(self) -> bool:
+        """Whether even the quickest operation since the last call has met a queue, as in CoDel."""
+        least_ms, self._least_ms = self._least_ms, inf
+        return self.base_ms + EMPTY_MS < least_ms < inf
 
     def pace(self, cost: int, due_ms: float) -> None:
         """Spreads a window over a round trip. In one piece, it would keep only one stage of the path busy at a time."""

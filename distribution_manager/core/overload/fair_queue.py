@@ -99,7 +99,7 @@ class FairQueue(Generic[T]):
         return False
 
     def pop(self, now_ms: int) -> Waiter[T]:
-        """The queue must not be empty."""
+        """``has_turn`` must be true."""
         if not self.is_moving(now_ms):
             self.moving_since_ms = now_ms
         self._moved_ms = now_ms

@@ -78,7 +78,8 @@ class FlowControl:
         elif request.size_bytes:
             cost = OPERATION_BYTES * (1 + len(request.origin.bundled)) + request.size_bytes
         else:
-            request.unmetered = type(command) is Receive and not request.cost  # an owner returns it only once
+            was_metered = request.cost > 0  # Then it must not be returned again, or it might never be answered.
+            request.unmetered = type(command) is Receive and not was_metered
             self._dispatch(request)
             return
         if shard in self._stuck:
@@ -230,7 +231,7 @@ class FlowControl:
         now_ms = self._env.now.monotonic_ms
         self._write_off_stuck(requests, now_ms)
         for key, path in list(self._paths.items()):
-            path.leaves_room = self._admission.is_flooded and path.has_lagging_node()
+            path.review_room(self._admission.waiting_calls.count > 0)
             if path.queue.flows:
                 path.name(bottleneck_of(self._env, path.owner, path.nodes), now_ms)
                 for request in [self._dequeued(path, waiter) for waiter in self._admission.take_overdue(path.queue)]:

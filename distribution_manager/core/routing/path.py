@@ -14,6 +14,8 @@ REST_INTERVAL_MS, REST_MS = 2_000, 800
 """While a replica lags, a flood's sends rest for so long in each interval, at the same Unix time in all managers."""
 TRIAL_INTERVAL_MS, TRIAL_MS = 60_000, 20_000
 """There are no rests for so long in each interval. Otherwise they would keep up the backlog of a load that fits."""
+FLOODED_SHARE, FLOODED_SWEEPS = 2 / 3, 16
+"""A path is flooded if it was full in this share of about so many recent sweeps. A burst ends before that."""
 NAME_KEPT_MS = 5_000
 
 
@@ -24,7 +26,7 @@ class Path:
         self.queue = FairQueue[PacedRequest]()
         self.reserve_used = 0
         self.leaves_room = False
-        """Whether it rests now and then: this manager is flooded, and one of the nodes lags."""
+        """Whether it rests now and then: it is flooded, and one of the nodes lags."""
         self.used_ms = self.passed_ms = env.now.monotonic_ms
         """When the last acknowledgement came, and when its operation was sent."""
         self.alarm_ms = inf
@@ -32,6 +34,13 @@ class Path:
         self.bottleneck = Bottleneck(MANAGER_CPU, env.me.manager)
         self._env = env
         self._named_ms = 0
+        self._full_share = 0.0
+
+    def review_room(self, calls_wait: bool) -> None:
+        """Call it at each sweep. A large flood waits in this manager, and one that fits the window on the path."""
+        is_full = self.window.had_standing_queue() or calls_wait
+        self._full_share += (is_full - self._full_share) / FLOODED_SWEEPS
+        self.leaves_room = self._full_share >= FLOODED_SHARE and self._has_lagging_node()
 
     def rest_ms(self) -> int:
         """How much longer its queue leaves the path to a lagging replica."""
@@ -41,7 +50,7 @@ class Path:
         left_ms = REST_INTERVAL_MS - unix_ms % REST_INTERVAL_MS
         return left_ms if left_ms <= REST_MS and unix_ms % TRIAL_INTERVAL_MS >= TRIAL_MS else 0
 
-    def has_lagging_node(self) -> bool:
+    def _has_lagging_node(self) -> bool:
         if self.owner == self._env.me.manager:
             return any(map(self._env.lags, self.nodes))
         link = self._env.links.managers.get(self.owner)

@@ -66,18 +66,3 @@ def test_a_flood_leaves_connections_and_memory_to_others():
     assert resource.offer("large", size_bytes=WAITING_PER_SHARD_BYTES_MAX) is Decision.WAIT
     assert resource.offer("large", size_bytes=10_000) is Decision.REFUSE
     assert resource.offer("quiet", size_bytes=10_000) is Decision.WAIT
-
-
-def test_a_flood_is_a_wait_without_a_break_in_whichever_queues():
-    resource = Resource()
-    admission, first = resource.admission, resource.queue
-    resource.offer()
-    resource.now.monotonic_ms, resource.queue = ADMISSION_WAIT_MS - 1, FairQueue()
-    resource.offer()
-    admission.take_next(first)
-    assert not admission.is_flooded
-    resource.now.monotonic_ms += 1
-    assert admission.is_flooded
-    admission.take_next(resource.queue)
-    resource.offer()
-    assert not admission.is_flooded

@@ -4,6 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from distribution_manager.core.limits import SWEEP_INTERVAL_MS
 from distribution_manager.core.routing.path import NAME_KEPT_MS, Path
 from shadowq.protocol.saturation import DISK, LINK, Bottleneck
 
@@ -31,3 +32,25 @@ def test_a_path_rests_by_the_unix_time_except_at_the_start_of_each_minute(unix_m
     assert path.rest_ms() == 0
     path.leaves_room = True
     assert path.rest_ms() == rest_ms
+
+
+@pytest.mark.parametrize(
+    ("seconds", "calls_wait", "took_ms", "lags", "leaves_room"),
+    [
+        (5, True, [], True, True),
+        (5, False, [70], True, True),
+        (5, True, [], False, False),
+        (3, True, [], True, False),
+        (60, False, [70, 45], True, False),
+    ],
+    ids=["waits here", "waits on the path", "no lag", "burst", "jitter"],
+)
+def test_only_a_flood_leaves_room_for_a_lagging_replica(seconds, calls_wait, took_ms, lags, leaves_room):
+    env = Mock(lags=lambda _: lags, unix_ms=lambda: 0)
+    path = Path(env, env.me.manager, frozenset({"n"}))
+    path.window.acknowledged(100, 0, 40, False)
+    for _ in range(seconds * 1000 // SWEEP_INTERVAL_MS):
+        for one_ms in took_ms:
+            path.window.acknowledged(100, 0, one_ms, False)
+        path.review_room(calls_wait)
+    assert path.leaves_room == leaves_room
