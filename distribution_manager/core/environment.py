@@ -176,7 +176,7 @@ class Environment:
 
     @property
     def uses_links(self) -> bool:
-        """Whether live traffic would notice a bulk transfer on this manager's links."""
+        """Whether this manager's links carry more than a trickle."""
         own = self.links.reports.get(self.me.manager)
         return own is not None and own[1].loaded
 

@@ -183,7 +183,7 @@ class Withdraw(Value, frozen=True, tag=7):
 
     request: int
     shard: ShardKey = ""
-    """Keeps it behind its Forward on an interleaved link."""
+    """Release 0.4 sends it, to keep the order on its interleaved links. Nobody reads it."""
 
 
 class Handoff(Value, frozen=True, tag=6):

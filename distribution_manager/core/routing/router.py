@@ -294,7 +294,7 @@ class Router:
             return
         _, owner = self._forwarded.pop(request.forwarded, (request, None))
         if owner is not None and self._env.version >= versions.WITHDRAWALS:
-            self._env.send_to_manager(request.route or request.forwarded_to, Withdraw(request.forwarded, request.shard))
+            self._env.send_to_manager(request.route or request.forwarded_to, Withdraw(request.forwarded))
         request.finish(verdict)
 
     # --- other managers' requests ----------------------------------------------------------------------------------
