@@ -65,6 +65,9 @@ RETURN_MS_MAX = 2
 """Clients that get an answer usually call again at once, and each entry costs the nodes a write and a sync. So a turn
 pauses until RETURN_SHARE of the recent calls have come. The pause ends RETURN_MS_MAX after the answers, or after half
 the time that the last answered call took, if that is less."""
+ROUND_GAP_ITERATIONS = 3
+"""The loop iterates so often between two rounds of waiting calls. A quiet call takes several iterations to be read,
+begun and answered, and would otherwise wait for a whole round in each."""
 
 log = logging.getLogger(__name__)
 
@@ -448,9 +451,12 @@ class ManagerDriver:
     def _plan_round(self) -> None:
         self._has_next_round = self.core.cpu_scheduler.wants_round()
         if self._has_next_round:
-            self._loop.call_soon(self._next_round, context=Context())
+            self._loop.call_soon(self._next_round, ROUND_GAP_ITERATIONS, context=Context())
 
-    def _next_round(self) -> None:
+    def _next_round(self, iterations_left: int) -> None:
+        if iterations_left:
+            self._loop.call_soon(self._next_round, iterations_left - 1)
+            return
         self.enter()
         try:
             self.core.cpu_scheduler.next_round()

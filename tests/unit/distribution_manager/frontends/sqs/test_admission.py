@@ -77,6 +77,15 @@ async def test_a_call_overtakes_a_flood(sqs, operation, body, key):
     assert set(await statuses(*flood)) == {200}
 
 
+async def test_the_loop_does_other_work_between_two_rounds(sqs):
+    flood, waiting = [sqs.send() for _ in range(8 * ROUND)], []
+    while count := sqs.manager.core.admission.waiting_calls.count:
+        waiting.append(count)
+        await asyncio.sleep(0)
+    assert min(map(waiting.count, waiting)) > 3, "a quiet call is read, begun and flushed in three iterations"
+    assert set(await statuses(*flood)) == {200}
+
+
 async def test_a_flood_leaves_connections_for_others_and_its_refused_sends_are_not_stored(sqs):
     sqs.manager.core.admission.waiting_calls.connections_max = 100
     flood = [sqs.send() for _ in range(3 * ROUND)]
