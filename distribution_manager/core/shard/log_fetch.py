@@ -6,13 +6,13 @@ Invariant: ``entries`` follow ``base`` without a gap.
 
 from __future__ import annotations
 
+from distribution_manager.core.limits import WINDOW_BYTES_MAX
 from distribution_manager.core.shard.replication_and_commit import WindowEntry
 from shadowq.protocol.commands import Configure, Note, Open, decode_entry
-from shadowq.protocol.limits import APPEND_BYTES_MAX
 from shadowq.protocol.node_messages import Fenced, Log, Position
 
 FETCH_ENTRIES_MAX = 2_000
-FETCH_BYTES_MAX = APPEND_BYTES_MAX // 2
+FETCH_BYTES_MAX = WINDOW_BYTES_MAX
 """Beyond these, no more committed entries are asked for. A replica that lacks them copies from another node."""
 
 
