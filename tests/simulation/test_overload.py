@@ -150,6 +150,16 @@ def test_a_route_that_becomes_longer_keeps_its_throughput(size):
 
 
 @pytest.mark.slow
+def test_a_route_that_becomes_longer_than_the_credit_window_allows_for_recovers():
+    world = LoadedWorld(LINK)
+    sends = world.produce("a", [0], SIZE, 0.8 * PER_S, 40)
+    world.run_until(3)
+    world.network.added_us.update({(a, b): 230 * MS for a in world.processes for b in world.processes if a[1] != b[1]})
+    world.run_until(40)
+    assert goodput(sends, 30, 40) > 0.75 * PER_S
+
+
+@pytest.mark.slow
 def test_a_backlog_drains_from_the_nearby_shadow_faster_than_a_link_could_carry_it():
     world = LoadedWorld(LINK)
     world.produce("a", [1], 10_000, 250, 6)

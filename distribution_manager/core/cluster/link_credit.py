@@ -30,6 +30,8 @@ DISK_POLL_MS = 10
 QUEUEING_MS = 250
 """A full window adds this much delay. It is generous, because answers also wait for a busy manager, or behind a flood
 in the other direction, and that must not starve a replica whose link has room."""
+BASE_KEPT_MS = 5_000
+"""A link that fills even the least window is drained this often, because a longer route would look the same."""
 
 assert 2 * PIECE_BYTES < CREDIT_BYTES_MIN < CREDIT_BYTES_FIRST < CREDIT_BYTES_MAX
 
@@ -58,6 +60,8 @@ class LinkCredit:
         self._piece_bytes = 0
         self._pings: deque[_OpenPing] = deque()
         self._base_ms = inf
+        self._was_empty_ms = 0
+        self._is_draining = False
 
     @property
     def is_left(self) -> bool:
@@ -66,7 +70,8 @@ class LinkCredit:
     @property
     def may_be_overdrawn(self) -> bool:
         """Quiet shards share a second window, so that they do not wait for the turns of busy ones."""
-        return self.sent_bytes - self._arrived_bytes < 2 * (self._window_bytes + self._piece_bytes)
+        in_flight_bytes = self.sent_bytes - self._arrived_bytes
+        return in_flight_bytes < 2 * (self._window_bytes + self._piece_bytes) and not self._is_draining
 
     @property
     def ping_is_due(self) -> bool:
@@ -97,7 +102,7 @@ class LinkCredit:
         ping = pings.popleft()
         self._measure(ping, now_ms)
         self._arrived_bytes = ping.sent_bytes
-        if pong.unwritten_bytes > UNWRITTEN_BYTES_MAX:
+        if self._is_draining or pong.unwritten_bytes > UNWRITTEN_BYTES_MAX:
             self._limit_to(0)
         else:  # a piece returns its credit only when all of it has arrived: the link must not idle meanwhile
             self._limit_to(self._arrived_bytes + self._window_bytes + self._piece_bytes)
@@ -108,13 +113,17 @@ class LinkCredit:
         took_ms, new_bytes = max(1, now_ms - ping.sent_ms), ping.sent_bytes - self._arrived_bytes
         if new_bytes >= PIECE_BYTES:
             self._piece_bytes = new_bytes
-        was_empty = not ping.in_flight_bytes  # Then it shows the route's length, also if that has grown.
-        self._base_ms = took_ms if was_empty else min(self._base_ms, took_ms)
+        if ping.in_flight_bytes:
+            self._base_ms = min(self._base_ms, took_ms)
+        else:  # An empty link shows the route's length, also if that has grown.
+            self._base_ms, self._was_empty_ms, self._is_draining = took_ms, now_ms, False
         target_ms = self._base_ms + QUEUEING_MS
         fitting_bytes = min(max(int(ping.in_flight_bytes * target_ms / took_ms), CREDIT_BYTES_MIN), CREDIT_BYTES_MAX)
         self._window_bytes = max(self._window_bytes, fitting_bytes)
         if took_ms > target_ms and ping.in_flight_bytes - new_bytes >= PIECE_BYTES:
             self._window_bytes -= (self._window_bytes - fitting_bytes) * new_bytes // (2 * ping.in_flight_bytes)
+            if self.waiting and self._window_bytes < CREDIT_BYTES_MIN + PIECE_BYTES:
+                self._is_draining = now_ms - self._was_empty_ms >= BASE_KEPT_MS
 
     def _limit_to(self, limit_bytes: int) -> None:
         self._limit_bytes = limit_bytes
