@@ -5,6 +5,7 @@ from math import inf
 import pytest
 
 from distribution_manager.core.routing.path import REST_MS
+from distribution_manager.core.shard import log_fetch
 from shadow_nodes.core import retained_log
 from shadow_nodes.transfer.catch_up_download import STALL_SECONDS_MAX
 from shadowq.protocol.commands import Content, Send
@@ -72,6 +73,7 @@ def test_a_minute_after_a_replica_was_down_another_region_can_fail(monkeypatch, 
 @pytest.mark.slow
 def test_the_queue_serves_again_if_the_region_from_which_it_copies_goes_dark(monkeypatch):
     monkeypatch.setattr("tests.cluster.node.PULL_TIMEOUT_US", STALL_SECONDS_MAX * SECOND)
+    monkeypatch.setattr(log_fetch, "FETCH_BYTES_MAX", 2 << 20)
     monkeypatch.setattr(retained_log, "COPY_BYTES_MAX", 1 << 20)
     world = LoadedWorld(Capacities(link=25e6), seed=2, log_retained_bytes=1 << 29)
     sends = world.produce("c", [0], 100_000, 70, 12)  # the replica misses more than a new owner would fetch
@@ -90,6 +92,19 @@ def test_the_queue_serves_again_if_the_region_from_which_it_copies_goes_dark(mon
     assert all(call.status == "ok" for call in sends)
 
 
+@pytest.mark.slow
+def test_a_new_owner_supplies_a_held_replica_although_the_nodes_cannot_reach_each_other():
+    world = ThinToC(Capacities(link=RATE), seed=2)
+    world.network.cut_ways([("nb", "nc"), ("nc", "nb")])
+    world.produce("a", [0], 100_000, 25, 3)
+    world.run_until(3.1)
+    assert lag_s(world, 25) > 2
+    world.darken("a")
+    sends = world.produce("b", [0], 100, 1, 45)
+    world.run_until(45)
+    assert goodput(sends, 40, 45) > 0
+
+
 class ThinToC(LoadedWorld):
     def transmitted_us(self, pipe, payload):
         self.capacities = Capacities(link=RATE / 10 if "c" in (pipe.source.region, pipe.target.region) else RATE)
@@ -105,6 +120,15 @@ def test_a_replica_that_cannot_catch_up_leaves_a_flood_half_and_holds_back_no_ot
     assert world.managers["ma"].core.env.lags("nc")
     assert goodput(sends, 6, 16) > share * PER_S
     assert times > 1 or max(call.took_s for call in sends if 6 < call.began_s < 15) < 0.3
+
+
+@pytest.mark.slow
+def test_an_easy_load_of_large_and_small_sends_is_no_flood():
+    world = ThinToC(Capacities(link=RATE))
+    sends, _ = world.produce("a", [0], 100_000, 0.3 * RATE / 100_000, 65), world.produce("a", [1], 100, 1, 65)
+    world.run_until(66)
+    assert world.managers["ma"].core.env.lags("nc")
+    assert max(call.took_s for call in sends) < 0.3
 
 
 @pytest.mark.slow

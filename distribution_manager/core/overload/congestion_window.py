@@ -44,19 +44,21 @@ class CongestionWindow:
         self.next_send_ms = 0.0
         self._unix_ms = unix_ms
         self._latency_ms = 0.0
-        """The mean over about the last window."""
-        self._least_ms = inf
+        """It is the mean over about the last window."""
+        self._least_wait_ms = inf
         self._next_probe_ms = 0
         self._probe_ms = self._probe_end_ms = -inf
         self._probed_ms = inf
-        """The least latency of what was sent during the probe."""
+        """It is the least latency of what was sent during the probe."""
 
     def acknowledged(self, cost: int, sent_ms: int, now_ms: int, is_limiting: bool) -> None:
         """``is_limiting``: whether operations wait for the window. Otherwise it has no reason to grow."""
         took_ms = now_ms - sent_ms or 1
         weight = min(1, cost / self.size) if self._latency_ms else 1
         self._latency_ms += weight * (took_ms - self._latency_ms)
-        self.base_ms, self._least_ms = min(self.base_ms, took_ms), min(self._least_ms, took_ms)
+        self.base_ms = min(self.base_ms, took_ms)
+        transfer_ms = took_ms * cost / (self.flight + cost)  # Its own size takes this long at the current rate.
+        self._least_wait_ms = min(self._least_wait_ms, took_ms - self.base_ms - transfer_ms)
         if self._probe_ms <= sent_ms < self._probe_end_ms:
             self._probed_ms = min(self._probed_ms, took_ms)
         else:
@@ -80,8 +82,8 @@ class CongestionWindow:
 
     def had_standing_queue(self) -> bool:
         """Whether even the quickest operation since the last call has met a queue, as in CoDel."""
-        least_ms, self._least_ms = self._least_ms, inf
-        return self.base_ms + EMPTY_MS < least_ms < inf
+        least_ms, self._least_wait_ms = self._least_wait_ms, inf
+        return EMPTY_MS < least_ms < inf
 
     def pace(self, cost: int, due_ms: float) -> None:
         """Spreads a window over a round trip. In one piece, it would keep only one stage of the path busy at a time."""

@@ -56,9 +56,9 @@ class FlowControl:
     ) -> None:
         self.receive_sizes = ReceiveSizes()
         self.opened: dict[Path, None] = {}
-        """The paths for ``resume``."""
+        """``resume`` looks at these paths."""
         self.waiting: dict[Origin, PacedRequest] = {}
-        """The sends that ``withdraw`` can end."""
+        """``withdraw`` can end these sends."""
         self._env = env
         self._admission = admission
         self._dispatch = dispatch
@@ -231,7 +231,7 @@ class FlowControl:
         now_ms = self._env.now.monotonic_ms
         self._write_off_stuck(requests, now_ms)
         for key, path in list(self._paths.items()):
-            path.review_room(self._admission.waiting_calls.count > 0)
+            path.review_room()
             if path.queue.flows:
                 path.name(bottleneck_of(self._env, path.owner, path.nodes), now_ms)
                 for request in [self._dequeued(path, waiter) for waiter in self._admission.take_overdue(path.queue)]:

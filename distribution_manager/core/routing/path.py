@@ -36,9 +36,9 @@ class Path:
         self._named_ms = 0
         self._full_share = 0.0
 
-    def review_room(self, calls_wait: bool) -> None:
-        """Call it at each sweep. A large flood waits in this manager, and one that fits the window on the path."""
-        is_full = self.window.had_standing_queue() or calls_wait
+    def review_room(self) -> None:
+        """Call it at each sweep. A large flood fills the fair queue. A small one fits the window, but fills a link."""
+        is_full = self.window.had_standing_queue() or bool(self.queue.flows)
         self._full_share += (is_full - self._full_share) / FLOODED_SWEEPS
         self.leaves_room = self._full_share >= FLOODED_SHARE and self._has_lagging_node()
 

@@ -145,7 +145,7 @@ class Router:
         self._mine: dict[ShardKey, OrderedDict[int, _ClientRequest]] = {}
         """Our own session's requests that are not finished, by counter, in rising order."""
         self._unsent: dict[ShardKey, OrderedDict[int, _ClientRequest]] = {}
-        """Apart from those, or replicas would keep all results of their wait, and write the bodies again."""
+        """These have no id yet. With one, replicas would keep all results of their wait, and write them again."""
         self._forwarded: dict[int, tuple[Request, ManagerProcess]] = {}
         self._recalled: dict[int, tuple[Request, ManagerProcess, int]] = {}
         """Requests that were repeated by another way, under the numbers and with the times of earlier Forwards."""

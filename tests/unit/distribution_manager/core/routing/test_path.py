@@ -39,18 +39,20 @@ def test_a_path_rests_by_the_unix_time_except_at_the_start_of_each_minute(unix_m
     [
         (5, True, [], True, True),
         (5, False, [70], True, True),
+        (60, False, [54], True, False),
         (5, True, [], False, False),
         (3, True, [], True, False),
         (60, False, [70, 45], True, False),
     ],
-    ids=["waits here", "waits on the path", "no lag", "burst", "jitter"],
+    ids=["waits here", "waits on the path", "its own size", "no lag", "burst", "jitter"],
 )
 def test_only_a_flood_leaves_room_for_a_lagging_replica(seconds, calls_wait, took_ms, lags, leaves_room):
     env = Mock(lags=lambda _: lags, unix_ms=lambda: 0)
     path = Path(env, env.me.manager, frozenset({"n"}))
     path.window.acknowledged(100, 0, 40, False)
+    path.window.flight, path.queue = 900, Mock(flows=calls_wait)
     for _ in range(seconds * 1000 // SWEEP_INTERVAL_MS):
         for one_ms in took_ms:
             path.window.acknowledged(100, 0, one_ms, False)
-        path.review_room(calls_wait)
+        path.review_room()
     assert path.leaves_room == leaves_room
