@@ -104,7 +104,7 @@ class Copies:
             running.link, running.token = link, message.token  # the source stays: it keeps its log for this copy
 
     def _give_up_source(self, source: str) -> None:
-        """An owner cannot reach it. A copy that still hears it goes on, because another snapshot would begin anew."""
+        """Ends the silent copies from a node that an owner cannot reach. Others go on, so as not to begin anew."""
         self._doubted.add(source)
         for shard, request in list(self.requests.items()):
             is_silent = request.source == source and self._now_ms - request.heard_ms >= SOURCE_SILENT_MS
@@ -245,12 +245,14 @@ class Copies:
         self._now_ms = monotonic_ms
         self._doubted.clear()
         for replica, needs in list(self._log_needs.items()):
+            if self._replicas.get(replica.shard) is not replica:
+                del self._log_needs[replica]
+                continue
             for until_ms in [until_ms for until_ms in needs if until_ms <= monotonic_ms]:
                 del needs[until_ms]
             if needs:
                 replica.retained.needed_after = min(needs.values())
                 continue
             del self._log_needs[replica]
-            if self._replicas.get(replica.shard) is replica:
-                replica.release_log()
-                self._pending.changed(replica)
+            replica.release_log()
+            self._pending.changed(replica)

@@ -137,10 +137,14 @@ class CatchUp:
             self._driver.wake()
 
     def _cancel_when_unwanted(self, pull: Pull, task: asyncio.Task[None]) -> None:
-        if not self._driver.core.copies.is_wanted(pull):
-            task.cancel()
-        elif not task.done():
+        if task.done():
+            return
+        if self._driver.core.copies.is_wanted(pull):
             asyncio.get_running_loop().call_later(WANTED_POLL_SECONDS, self._cancel_when_unwanted, pull, task)
+            return
+        log.info("no longer copying from %s", pull.source, extra={"shard": pull.shard})
+        self._metrics.pulls["unneeded"] += 1
+        task.cancel()
 
     async def _copy(self, pull: Pull) -> str:
         """Copies from the first of the source's endpoints that accepts a connection. Returns the outcome for metrics.

@@ -263,7 +263,7 @@ class Replication:
         address = source and self._env.address(source.node)
         if address and source is not None:
             self.send_commit(source.node)  # a node gives other nodes only entries that it knows to be committed
-            away = (env.address(other.node) for other in self.followers.values() if other.state is _AWAY)
+            away = (env.address(other.node) for other in self.followers.values() if not env.linked(other.node))
             self._env.send(follower.node, Learn(self.shard, self.token, address, unreachable=tuple(filter(None, away))))
             follower.credit.lags_until_ms = self._env.now.monotonic_ms + LEARN_RETRY_MS + LAG_REPORTED_MS
 

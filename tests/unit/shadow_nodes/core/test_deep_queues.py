@@ -15,7 +15,7 @@ from shadowq.now import Now
 from shadowq.protocol.commands import Configure, Content, Delete, Purge, Receive, Send, Settings, Tick, Upgrade
 from shadowq.protocol.errors import UnreadableError
 from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX, MIB, STANDARD_WINDOW_MESSAGES
-from shadowq.protocol.node_messages import Learn
+from shadowq.protocol.node_messages import Erase, Learn
 from shadowq.protocol.versions import NEWEST
 from tests.unit.shadow_nodes.core.test_disk_nearly_full import NOW, SHARD, TOKEN, Node
 
@@ -152,6 +152,14 @@ def test_a_deep_queue_keeps_a_minute_of_its_log_for_a_node_that_restarts(node: N
     node.send(20)
     node.measure(has_room=False)
     assert node.log_start() == node.ends[SHARD]
+
+
+def test_a_deleted_queue_is_not_held_for_the_log_that_a_copy_needs(node: Node) -> None:
+    node.core.copies.keep_log(SHARD, node.core.replicas[SHARD].committed.seq)
+    assert node.core.copies._log_needs
+    node.core.receive(1, [Erase(SHARD)], NOW)
+    node.core.tick(NOW)
+    assert not node.core.copies._log_needs
 
 
 @pytest.mark.parametrize("is_silent", [True, False])
