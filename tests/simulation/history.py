@@ -96,7 +96,7 @@ class Takeover(msgspec.Struct, frozen=True):
     skips: bool = False
     """The former owner has appended nothing, and the new lock skips epochs: see Takeover._skips_epochs in the core."""
     retries: bool = False
-    """The former owner has appended nothing, and etcd has not answered its lock: see Takeover._read_again."""
+    """The former owner has appended nothing, and etcd has not answered its lock, or a claim has outbid it."""
 
 
 class Disturbance(msgspec.Struct):

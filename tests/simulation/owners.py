@@ -145,7 +145,9 @@ class Owners:
         doubted = (shard, before.token) in self._doubted
         unused = (shard, before.token.epoch) not in self._appending
         skips = unused and holder.token.epoch > before.token.epoch + EPOCHS_SKIPPED
-        retries = unused and before.token in self._unanswered
+        replicas = (node.core.replicas.get(shard) for node in world.node_list if node.alive)
+        outbid = any(one and before.token.epoch < one.promised.epoch < holder.token.epoch for one in replicas)
+        retries = unused and (before.token in self._unanswered or outbid)
         takeover = Takeover(
             world.loop.now_us, shard, holder.process.manager, former.name, runs, offered, doubted, skips, retries
         )
