@@ -43,7 +43,7 @@ JUDGED = "shadowq"
 def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser("python -m benchmarks.overload", description=__doc__)
     add = parser.add_argument
-    add("mixes", nargs="*", default=list(MIXES), metavar="CASE", help=f"default: all of {', '.join(MIXES)}")
+    add("mixes", nargs="*", default=list(MIXES), metavar="MIX", help=f"default: all of {', '.join(MIXES)}")
     add("--systems", nargs="+", choices=SYSTEMS, default=[JUDGED], help=f"for {COMPARED}; only ShadowQ has TLS")
     add("--loads", nargs="+", type=positive, metavar="TIMES", help="multiples of the capacity (default: 2 4)")
     add("--seconds", type=positive, default=45.0, help="of a flood, except in burst and lag (default: 45)")
@@ -60,7 +60,7 @@ def parse() -> argparse.Namespace:
     add("--or-skip", action="store_true", help="succeed if this machine cannot run the benchmark, as without root")
     options = parser.parse_args()
     if unknown := [name for name in options.mixes if name not in MIXES]:
-        parser.error(f"there is no case {unknown[0]!r}: choose from {', '.join(MIXES)}")
+        parser.error(f"there is no mix {unknown[0]!r}: choose from {', '.join(MIXES)}")
     return options
 
 

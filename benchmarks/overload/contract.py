@@ -8,7 +8,6 @@ from typing import NamedTuple
 
 from benchmarks.harness.measuring import MIB
 from benchmarks.overload.calls import latency_ms, with_outcome
-from benchmarks.overload.sdk import TIMEOUT_S
 from benchmarks.overload.testbed import Measurement
 
 LINK_OR_DISK_PERCENT_MIN = 75
@@ -72,8 +71,7 @@ _ALWAYS: Rules = {
 _WITHOUT_FAULTS: Rules = {
     **_ALWAYS,
     f"quiet p99 over {QUIET_P99_S_MAX:g} s": lambda one: one.quiet_p99_s > QUIET_P99_S_MAX,
-    "a call failed": lambda one: one.failed > 0,
-    f"a refusal took over {TIMEOUT_S:g} s": lambda one: one.slowest_refusal_s > TIMEOUT_S,
+    "a call failed or timed out": lambda one: one.failed > 0,
     "an unplanned takeover": lambda one: one.takeovers > 0,
 }
 

@@ -93,7 +93,7 @@ async def test_retries_end_with_the_quota_and_successes_refill_it() -> None:
         (contract.LINK_OR_DISK, {"goodput_per_s": 70}, ["goodput under 75 %"]),
         (contract.MANAGER, {"goodput_per_s": 70}, []),
         (contract.MANAGER, {"quiet": [FAILED]}, ["a quiet call failed", "quiet p99 over 0.5 s"]),
-        (contract.MANAGER, {"loud": [FAILED], "surplus": 1}, ["a call failed"]),
+        (contract.MANAGER, {"loud": [FAILED], "surplus": 1}, ["a call failed or timed out"]),
         (contract.MANAGER, {"surplus": 1, "takeovers": 1}, ["refused but stored", "an unplanned takeover"]),
         (contract.MANAGER, {"surplus": -1}, ["acknowledged but not stored"]),
         (contract.BURST, {"loud": [OK._replace(refusals_s=(0.1,))]}, ["a refusal in a burst"]),
