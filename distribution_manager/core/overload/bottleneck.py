@@ -17,7 +17,7 @@ IDLE_SHARE = 0.3
 QUEUED_MS_MIN = 5
 """Pings wait at least so long on a saturated link."""
 ALIKE_SHARE = 0.7
-"""Of the quorum's load. Nodes with more are named together: relieving just one of them may gain nothing."""
+"""Nodes with this share of the quorum's load are named together, because relieving just one may gain nothing."""
 
 
 def _disk_busy(load: Load) -> float:

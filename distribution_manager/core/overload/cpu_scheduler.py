@@ -2,7 +2,7 @@
 
 Model: each *round* of the event loop begins calls for a fixed budget. The others wait in a fair queue. So heartbeats,
 acknowledgements and quiet calls wait for a few rounds at most.
-Invariant: a call waits under an access key only if that key has signed it.
+Front ends verify a call's signature first, so that nobody can spend another key's share.
 """
 
 from __future__ import annotations

@@ -31,7 +31,7 @@ FlowId = tuple[str, str, int]
 
 
 class Waiter(msgspec.Struct, Generic[T], eq=False):
-    """``calls``: of clients; several for a bundle. ``size_bytes``: its memory, unless that is counted elsewhere."""
+    """A bundle stands for several ``calls`` of clients. ``size_bytes`` is 0 if its memory is counted elsewhere."""
 
     item: T
     flow: FlowId
@@ -52,7 +52,7 @@ class Flow(msgspec.Struct, Generic[T], eq=False):
 
 
 class FairQueue(Generic[T]):
-    """``flows``: those that wait. ``since_ms``: when it was last empty. ``moving_since_ms``: or last stood still."""
+    """``flows`` are waiting. It was last empty at ``since_ms``, and last stood still at ``moving_since_ms``."""
 
     def __init__(self) -> None:
         self.flows: dict[FlowId, Flow[T]] = {}

@@ -30,7 +30,7 @@ from shadowq.protocol.commands import (
 from shadowq.protocol.limits import MESSAGE_WEIGHT_BYTES
 
 OPERATION_BYTES = 256
-"""For its ids, and for the work that does not depend on its size."""
+"""Each operation costs this much for its ids, and for the work that does not depend on its size."""
 SIZE_SMOOTHING = 0.25
 
 
@@ -63,7 +63,7 @@ def size_of(command: Command | None) -> int:  # noqa: PLR0911 - a table
 
 
 def held_bytes(command: Command | None) -> int:
-    """The memory of its messages."""
+    """Returns the memory that the command's messages take."""
     if isinstance(command, Send):
         return total_memory_bytes(command.messages)
     return sum(memory_bytes(message.content) for message in command.messages) if type(command) is Accept else 0

@@ -19,7 +19,7 @@ HELD_PER_FREE_MAX = 4
 
 
 class WaitingBytes:
-    """Of messages that are not committed yet. Without a quorum, they wait until their deadline."""
+    """Counts the bodies that wait for the CPU or for their commit. Without a quorum, they wait until their deadline."""
 
     def __init__(self) -> None:
         self.total = 0
@@ -44,7 +44,7 @@ class WaitingBytes:
 
 
 class WaitingCalls:
-    """In all fair queues. Each call holds a connection, and a manager without a free one serves no new client."""
+    """Counts the calls in all fair queues. Each holds a connection, and new clients need free ones."""
 
     def __init__(self) -> None:
         self.count = 0
