@@ -71,6 +71,24 @@ def test_a_minute_after_a_replica_was_down_another_region_can_fail(monkeypatch, 
 
 
 @pytest.mark.slow
+def test_it_catches_up_while_every_region_floods_every_queue(monkeypatch):
+    monkeypatch.setattr(retained_log, "COPY_BYTES_MAX", 1 << 20)
+    plan = {"seed": 3, "log_retained_bytes": 1 << 28, "attributes": {"PromotionCpuPercent": "0"}}
+    world = LoadedWorld(Capacities(link=2e6), 3, owners=tuple("abc"), **plan)
+    for region in "abc":
+        world.produce(region, [0, 1, 2], 100_000, 40, 80)
+    world.run_until(5)
+    world.nodes["nc"].crash()
+    world.run_until(15)
+    world.nodes["nc"].start()
+    world.run_until(72)
+    earlier = committed(world, "na")
+    world.run_until(75)
+    assert not world.nodes["nc"].core.copies.requests
+    assert committed(world, "nc") > earlier
+
+
+@pytest.mark.slow
 def test_the_queue_serves_again_if_the_region_from_which_it_copies_goes_dark(monkeypatch):
     monkeypatch.setattr("tests.cluster.node.PULL_TIMEOUT_US", STALL_SECONDS_MAX * SECOND)
     monkeypatch.setattr(log_fetch, "FETCH_BYTES_MAX", 2 << 20)
@@ -115,11 +133,11 @@ class ThinToC(LoadedWorld):
 @pytest.mark.parametrize(("times", "share"), [(2, 0.5), (0.7, 0.68)], ids=["flood", "easy load"])
 def test_a_replica_that_cannot_catch_up_leaves_a_flood_half_and_holds_back_no_other_load(times, share):
     world = ThinToC(Capacities(link=RATE))
-    sends = world.produce("a", [0], SIZE, times * PER_S, 16)
-    world.run_until(16)
+    sends = world.produce("a", [0], SIZE, times * PER_S, 66)
+    world.run_until(66)
     assert world.managers["ma"].core.env.lags("nc")
-    assert goodput(sends, 6, 16) > share * PER_S
-    assert times > 1 or max(call.took_s for call in sends if 6 < call.began_s < 15) < 0.3
+    assert goodput(sends, 6, 66) > share * PER_S
+    assert times > 1 or max(call.took_s for call in sends if 6 < call.began_s < 65) < 0.3
 
 
 @pytest.mark.slow

@@ -10,7 +10,7 @@ from distribution_manager.core.overload.fair_queue import FairQueue, Waiter
 from distribution_manager.core.routing.request import Request
 from shadowq.protocol.saturation import MANAGER_CPU, Bottleneck
 
-REST_INTERVAL_MS, REST_MS = 2_000, 800
+REST_INTERVAL_MS, REST_MS = 2_000, 1_400
 """While a replica lags, a flood's sends rest for so long in each interval, at the same Unix time in all managers."""
 TRIAL_INTERVAL_MS, TRIAL_MS = 60_000, 20_000
 """There are no rests for so long in each interval. Otherwise they would keep up the backlog of a load that fits."""
