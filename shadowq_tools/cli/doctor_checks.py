@@ -39,7 +39,7 @@ REFUSALS_MAX: Final = 10
 """With one error code, in a minute."""
 BEHIND_REMEDY: Final = (
     "Stop no other node until it has caught up. Wait if it has just started. Otherwise reduce the load, or check its "
-    "links, its disk and its CPU."
+    "links, its disk and its CPU. Floods of sends are slowed down for it meanwhile."
 )
 THROTTLED: Final = "RequestThrottled"
 REFUSALS: Final = {
