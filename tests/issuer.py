@@ -45,7 +45,8 @@ class LocalIssuer:
 
     def token(self, kid: str = "", **changes: object) -> str:
         claims = {name: value for name, value in (self.claims() | changes).items() if value is not None}
-        return jwt.encode(claims, self._key, self._algorithm, {"kid": kid or self.key_id})
+        private = jwt.get_algorithm_by_name(self._algorithm).to_jwk(self._key, as_dict=True)
+        return jwt.encode(claims, jwt.PyJWK(private, self._algorithm), self._algorithm, {"kid": kid or self.key_id})
 
     def roles(self, *, inline: bool = False, **changes: object) -> dict[str, Any]:
         """A roles file with one role."""

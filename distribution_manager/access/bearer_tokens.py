@@ -70,9 +70,11 @@ class TokenChecker:
 def _read(secret: str, token: str) -> Claims:
     import jwt  # noqa: PLC0415
 
+    from shadowq.v1.token_key import token_key  # noqa: PLC0415
+
     _check_length(token)
     try:
-        return msgspec.json.decode(jwt.PyJWS().decode(token, secret, [TOKEN_ALGORITHM]), type=Claims)
+        return msgspec.json.decode(jwt.PyJWS().decode(token, token_key(secret), [TOKEN_ALGORITHM]), type=Claims)
     except (jwt.PyJWTError, msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise UnauthenticatedError(f"The token is invalid: {excerpt(error)}.") from None
 

@@ -156,7 +156,7 @@ class _KeySet:
     def has_signed(self, key_id: str | None, token: str) -> bool:
         for key in self.find(key_id):
             with suppress(*_MALFORMED):
-                jwt.PyJWS().decode(token, key.key, [key.algorithm_name])
+                jwt.PyJWS().decode(token, key, [key.algorithm_name])
                 return True
         return False
 

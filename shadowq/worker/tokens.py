@@ -9,6 +9,7 @@ import jwt
 
 from shadowq.settings import variable
 from shadowq.v1 import GRPC_AUDIENCE, TOKEN_ALGORITHM, WATCH_AUDIENCE
+from shadowq.v1.token_key import token_key
 
 TOKEN_S = 900
 RENEW_S = 60
@@ -46,4 +47,4 @@ class GrpcTokens:
 
 def _signed(key: Key, **claims: object) -> str:
     """HMAC pads a short secret with zeros anyway. PyJWT would warn of one such as that of ``shadowq dev``."""
-    return jwt.encode(claims, key[1].ljust(32, "\0"), TOKEN_ALGORITHM, {"kid": key[0]})
+    return jwt.encode(claims, token_key(key[1].ljust(32, "\0")), TOKEN_ALGORITHM, {"kid": key[0]})

@@ -23,6 +23,7 @@ from botocore.credentials import Credentials
 
 from shadowq import v1
 from shadowq.protocol.limits import MIB
+from shadowq.v1.token_key import token_key
 from tests.workers.guarded import ADMIN, guarded_cluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(sys.platform != "linux", reason="needs prlimit and /proc")]
@@ -89,7 +90,7 @@ def refusals(url: str, grpc_address: str) -> Iterator[tuple[bool, bytes]]:
         status, answer = post(url, b"", {"Authorization": signature})
         yield 400 <= status < 500, answer
     claims = {"aud": v1.GRPC_AUDIENCE, "exp": time.time() + 600}
-    token = jwt.encode(claims, ADMIN[1], v1.TOKEN_ALGORITHM, {"kid": ADMIN[0]})
+    token = jwt.encode(claims, token_key(ADMIN[1]), v1.TOKEN_ALGORITHM, {"kid": ADMIN[0]})
     empty_tasks = b"\x0a\x01q" + b"\x12\0" * 2_000_000
     with grpc.insecure_channel(grpc_address) as channel, pytest.raises(grpc.RpcError) as refused:
         channel.unary_unary(f"/{v1.SERVICE}/Submit")(empty_tasks, metadata=[("authorization", f"Bearer {token}")])

@@ -22,6 +22,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from distribution_manager.frontends.grpc.orca_pb2 import LoadReport
 from shadowq import Client, ClientError, NewTask, Worker, watch_token
 from shadowq.v1 import tasks_pb2 as pb
+from shadowq.v1.token_key import token_key
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.deployment.conftest import make_certificate
 from tests.otlp_receiver import Receiver, receiving
@@ -58,7 +59,8 @@ def worker_of(queue: str) -> Worker:
 
 async def test_only_good_tokens_count(cluster: LocalCluster) -> None:
     def token(secret: str | None = ADMIN[1], kid: str = ADMIN[0], algorithm: str = "HS256", **claims: Any) -> str:
-        return jwt.encode({"aud": "shadowq", "exp": time.time() + 600, **claims}, secret, algorithm, {"kid": kid})
+        key = secret and token_key(secret)
+        return jwt.encode({"aud": "shadowq", "exp": time.time() + 600, **claims}, key, algorithm, {"kid": kid})
 
     async with connect(cluster, ADMIN) as client:
         method = client.managers.choose().methods["CreateQueue"]

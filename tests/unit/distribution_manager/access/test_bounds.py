@@ -20,6 +20,7 @@ from distribution_manager.access.principals import Principal
 from distribution_manager.access.signing_keys import SigningKeys
 from distribution_manager.core.cluster.records import AccessKeyRecord, Grant, QueueMetadata
 from shadowq.protocol.limits import MIB
+from shadowq.v1.token_key import token_key
 from tests.counting import lines_run
 
 ACCOUNT = "0" * 12
@@ -95,12 +96,14 @@ def test_ten_times_the_pattern_and_text_take_ten_times_the_steps(unit: str) -> N
 
 @pytest.mark.parametrize("rest", [b'"x":' + b"[" * 3_000, b'"queue":"\xff"}'], ids=["nested", "not UTF-8"])
 def test_a_signed_token_with_unreadable_claims_is_refused(rest: bytes) -> None:
-    token = jwt.PyJWS().encode(b'{"aud":"a","exp":1,' + rest, SECRET, "HS256", {"kid": "k"})
+    token = jwt.PyJWS().encode(b'{"aud":"a","exp":1,' + rest, token_key(SECRET), "HS256", {"kid": "k"})
     with pytest.raises(UnauthenticatedError, match="invalid"):
         TokenChecker(SECRET).check(token, "a", 0)
 
 
 def test_long_tokens_are_refused() -> None:
-    token = jwt.encode({"aud": "a", "exp": time.time() + 60, "x": "x" * 9_000}, SECRET, "HS256", {"kid": "k"})
+    token = jwt.encode(
+        {"aud": "a", "exp": time.time() + 60, "x": "x" * 9_000}, token_key(SECRET), "HS256", {"kid": "k"}
+    )
     with pytest.raises(UnauthenticatedError, match="at most 8192"):
         key_id_in(token)

@@ -31,6 +31,7 @@ from distribution_manager.frontends.http.messages import Headers, HttpRequest
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.runtime.background_tasks import BackgroundTasks
+from shadowq.v1.token_key import token_key
 from tests.issuer import LocalIssuer
 
 
@@ -95,7 +96,7 @@ async def test_forged_and_malformed_tokens(manager: Manager, issuer: LocalIssuer
         LocalIssuer().token(issuer.key_id, iss=issuer.url),
         f"{head}.{issuer.token(sub='system:serviceaccount:shop:other').split('.')[1]}.{signature}",
         jwt.encode(issuer.claims(), None, "none", {"kid": issuer.key_id}),
-        jwt.encode(issuer.claims(), issuer.jwks()["keys"][0]["x"], "HS256", {"kid": issuer.key_id}),
+        jwt.encode(issuer.claims(), token_key(issuer.jwks()["keys"][0]["x"]), "HS256", {"kid": issuer.key_id}),
         *(f"{base64.urlsafe_b64encode(odd).decode().rstrip('=')}.{body}.{signature}" for odd in odd_heads),
         *("", "..", "é.é.é", f"{head}.{body}."),
     ):

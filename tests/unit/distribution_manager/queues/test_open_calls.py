@@ -26,6 +26,7 @@ from distribution_manager.queues.service import QueueService
 from shadowq.protocol.addresses import Address
 from shadowq.protocol.commands import Content
 from shadowq.runtime.clock import Clock
+from shadowq.v1.token_key import token_key
 from shadowq.worker.tokens import watch_token
 from shadowq_dev.cluster import Cluster
 from shadowq_dev.settings import Settings
@@ -104,7 +105,8 @@ async def test_a_watch_tells_nothing_that_it_learned_after_it_lost_its_permissio
     bench: Bench, what: str, question: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     caller = Caller(Gate(bench.queues, bench.ring), "127.0.0.1", "")
-    caller.authenticate(jwt.encode({"aud": "a", "exp": time.time() + 600}, KEY.secret, "HS256", {"kid": "KEY"}), "a")
+    claims = {"aud": "a", "exp": time.time() + 600}
+    caller.authenticate(jwt.encode(claims, token_key(KEY.secret), "HS256", {"kid": "KEY"}), "a")
     ask: Callable[..., Awaitable[Any]] = getattr(bench.queues, question)
 
     async def ask_late(*arguments: Any) -> Any:
