@@ -9,11 +9,14 @@ from __future__ import annotations
 from distribution_manager.core.limits import WINDOW_BYTES_MAX
 from distribution_manager.core.shard.replication_and_commit import WindowEntry
 from shadowq.protocol.commands import Configure, Note, Open, decode_entry
+from shadowq.protocol.limits import APPEND_BYTES_MAX
 from shadowq.protocol.node_messages import Fenced, Log, Position
 
 FETCH_ENTRIES_MAX = 2_000
 FETCH_BYTES_MAX = WINDOW_BYTES_MAX
 """Beyond these, no more committed entries are asked for. A replica that lacks them copies from another node."""
+SPARE_FETCH_BYTES_MAX = APPEND_BYTES_MAX // 2
+"""The bound once more than a quorum has voted: the shard can then serve without the replica that is furthest behind."""
 
 
 class LogFetch:
@@ -34,7 +37,7 @@ class LogFetch:
     def end(self) -> Position:
         return self.entries[-1].position if self.entries else self.base
 
-    def add(self, message: Log, fenced: Fenced) -> None:
+    def add(self, message: Log, fenced: Fenced, *, has_spare: bool) -> None:
         """``message`` continues after ``end``. ``fenced``: the source's latest answer to the fence."""
         if not self.entries:
             self.base = message.previous
@@ -49,8 +52,14 @@ class LogFetch:
                         self.replica_set = command.replica_set
                     elif isinstance(command, Configure):
                         self.queue_version = max(self.queue_version, command.queue.version)
-        if self.end.seq < fenced.committed.seq and sum(len(one.data) for one in self.entries) > FETCH_BYTES_MAX:
+        bytes_max = min(FETCH_BYTES_MAX, SPARE_FETCH_BYTES_MAX) if has_spare else FETCH_BYTES_MAX
+        if self.entries and self.end.seq < fenced.committed.seq and self._expected_bytes(fenced) > bytes_max:
             self._skip_committed(fenced)
+
+    def _expected_bytes(self, fenced: Fenced) -> float:
+        """The size of the committed entries, judging by those read. What is read before a skip only costs time."""
+        mean_bytes = sum(len(one.data) for one in self.entries) / len(self.entries)
+        return mean_bytes * (fenced.committed.seq - self.base.seq)
 
     def _skip_committed(self, fenced: Fenced) -> None:
         """The entries that were read may have named a replica set that a skipped one has replaced."""

@@ -545,7 +545,8 @@ class Takeover:
         if self.step is not Step.FETCH or node != self.log.source or message.token != self.record.token:
             return
         if message.after_seq == self.log.end.seq:
-            self.log.add(message, self.fenced[node])
+            has_spare = len(self._votes()) > quorum(len(self.record.replicas))
+            self.log.add(message, self.fenced[node], has_spare=has_spare)
             self._fetch_or_done()
 
     # --- time ------------------------------------------------------------------------------------------------------
