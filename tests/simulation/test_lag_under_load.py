@@ -4,7 +4,7 @@ from math import inf
 
 import pytest
 
-from distribution_manager.core.routing.path import REST_MS
+from distribution_manager.core.routing.path import REST_MS, TRIAL_INTERVAL_MS, TRIAL_MS
 from distribution_manager.core.shard import log_fetch
 from shadow_nodes.core import retained_log
 from shadow_nodes.transfer.catch_up_download import STALL_SECONDS_MAX
@@ -123,6 +123,22 @@ def test_a_new_owner_supplies_a_held_replica_although_the_nodes_cannot_reach_eac
     assert goodput(sends, 40, 45) > 0
 
 
+@pytest.mark.slow
+def test_a_new_owner_does_not_wait_for_a_lagging_replica_that_the_quorum_can_spare(monkeypatch):
+    monkeypatch.setattr(retained_log, "COPY_BYTES_MAX", 1 << 20)
+    world = LoadedWorld(Capacities(link=12.5e6), 4, seed=2, log_retained_bytes=1 << 29)
+    world.run_until(1)
+    world.nodes["nb"].crash()
+    world.produce("a", [0, 1, 2, 3], 100_000, 100, 13)
+    world.run_until(14)
+    world.nodes["nb"].start()
+    world.run_until(16)
+    world.managers["ma"].crash()
+    queues = [world.produce("b", [queue], 100, 4, 21) for queue in range(4)]
+    world.run_until(21)
+    assert all(goodput(sends, 16, 21) > 0 for sends in queues)
+
+
 class ThinToC(LoadedWorld):
     def transmitted_us(self, pipe, payload):
         self.capacities = Capacities(link=RATE / 10 if "c" in (pipe.source.region, pipe.target.region) else RATE)
@@ -150,16 +166,17 @@ def test_an_easy_load_of_large_and_small_sends_is_no_flood():
 
 
 @pytest.mark.slow
-def test_a_small_pool_that_fills_the_link_but_not_the_window_leaves_it_room_too():
-    world, command = LoadedWorld(Capacities(link=12.5e6), seed=2), Send([Content("x" * 100_000)])
+@pytest.mark.parametrize(("connections", "size"), [(10, 100_000), (2, 1_000_000)])
+def test_a_small_pool_that_fills_the_link_but_not_the_window_leaves_it_room_too(connections, size):
+    world, command = LoadedWorld(Capacities(link=12.5e6), seed=2), Send([Content("x" * size)])
 
     def repeat(_=None):
         world.call("a", "", 0, command, repeat)
 
-    for _ in range(10):
+    for _ in range(connections):
         repeat()
     pause(world)
-    while lag_s(world, 125) > 0.5:
+    while lag_s(world, 12.5e6 / size) > 0.5:
         assert world.now_s < 40
         world.run_until(world.now_s + 1)
 
@@ -183,6 +200,19 @@ def test_rests_do_not_keep_up_the_backlog_of_a_load_that_fits():
     world.produce("a", [0], 100_000, 4 * RATE / 100_000, 8.5)
     world.run_until(100)
     assert max(call.took_s for call in sends if 90 < call.began_s < 99) < 0.5
+
+
+@pytest.mark.slow
+def test_rests_end_with_the_flood_although_a_light_load_queues_up_in_them():
+    world = ThinToC(Capacities(link=RATE))
+    rests_s = 12 + (TRIAL_MS - 12_000 - world.managers["ma"].core.env.unix_ms()) % TRIAL_INTERVAL_MS / 1000
+    world.run_until(rests_s - 7)
+    light = world.produce("a", [1], 100_000, 0.2 * RATE / 100_000, rests_s + 35)
+    flood = world.produce("a", [0], 100_000, 1.5 * RATE / 100_000, rests_s + 3)
+    world.run_until(rests_s + 36)
+    end_s = max(call.ended_s for call in flood)
+    assert max(call.took_s for call in light if call.began_s < end_s) > 1, "the path has rested"
+    assert max(call.took_s for call in light if call.began_s > end_s + 10) < 0.3
 
 
 @pytest.mark.slow

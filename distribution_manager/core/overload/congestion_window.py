@@ -45,6 +45,8 @@ class CongestionWindow:
         self._unix_ms = unix_ms
         self._latency_ms = 0.0
         """It is the mean over about the last window."""
+        self._base_cost = 0
+        """The base includes the transfer of an operation of this size."""
         self._least_wait_ms = inf
         self._next_probe_ms = 0
         self._probe_ms = self._probe_end_ms = -inf
@@ -57,7 +59,9 @@ class CongestionWindow:
         weight = min(1, cost / self.size) if self._latency_ms else 1
         self._latency_ms += weight * (took_ms - self._latency_ms)
         self.base_ms = min(self.base_ms, took_ms)
-        transfer_ms = took_ms * cost / (self.flight + cost)  # Its own size takes this long at the current rate.
+        if took_ms < self.base_ms + EMPTY_MS:
+            self._base_cost = cost
+        transfer_ms = took_ms * max(0, cost - self._base_cost) / (self.flight + cost)  # Its greater size takes time.
         self._least_wait_ms = min(self._least_wait_ms, took_ms - self.base_ms - transfer_ms)
         if self._probe_ms <= sent_ms < self._probe_end_ms:
             self._probed_ms = min(self._probed_ms, took_ms)

@@ -34,12 +34,14 @@ class Path:
         self.bottleneck = Bottleneck(MANAGER_CPU, env.me.manager)
         self._env = env
         self._named_ms = 0
-        self._full_share = 0.0
+        self._is_full, self._full_share = False, 0.0
 
     def review_room(self) -> None:
         """Call it at each sweep. A large flood fills the fair queue. A small one fits the window, but fills a link."""
         is_full = self.window.had_standing_queue() or bool(self.queue.flows)
-        self._full_share += (is_full - self._full_share) / FLOODED_SWEEPS
+        if not self.rest_ms():  # Any load queues up during a rest, so that says nothing.
+            self._is_full = is_full
+        self._full_share += (self._is_full - self._full_share) / FLOODED_SWEEPS
         self.leaves_room = self._full_share >= FLOODED_SHARE and self._has_lagging_node()
 
     def rest_ms(self) -> int:

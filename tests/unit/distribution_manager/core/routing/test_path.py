@@ -49,7 +49,7 @@ def test_a_path_rests_by_the_unix_time_except_at_the_start_of_each_minute(unix_m
 def test_only_a_flood_leaves_room_for_a_lagging_replica(seconds, calls_wait, took_ms, lags, leaves_room):
     env = Mock(lags=lambda _: lags, unix_ms=lambda: 0)
     path = Path(env, env.me.manager, frozenset({"n"}))
-    path.window.acknowledged(100, 0, 40, False)
+    path.window.acknowledged(1, 0, 40, False)
     path.window.flight, path.queue = 900, Mock(flows=calls_wait)
     for _ in range(seconds * 1000 // SWEEP_INTERVAL_MS):
         for one_ms in took_ms:
