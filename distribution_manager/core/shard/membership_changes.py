@@ -400,7 +400,11 @@ class Membership:
         return self._begin(RecordChange(self.record, change_reasons.RESTORED))
 
     def _claim_answered(self, record: ShardRecord, found: KeyValue) -> RecordChange | Transaction | Deposed | None:
-        """A later lock in etcd wins, and so does an operator's decision. What an earlier owner has written is kept."""
+        """A later lock in etcd wins, and so does an operator's decision. What an earlier owner has written is kept.
+
+        An older set is from a restored etcd, and is corrected. If this owner stepped down instead, it would claim the
+        shard again and again, for as long as its copy of etcd has the newer set.
+        """
         ours = self.record
         if record.token == ours.token:
             self.recorded = True
@@ -410,7 +414,8 @@ class Membership:
             self._asked_ms -= MEMBERSHIP_RETRY_MS
             self._env.wake(self._shard, self._env.now.monotonic_ms)
             return None
-        if record.epoch >= ours.epoch or record.owner is None or record.replicas != ours.replicas:
+        has_later_set = record.replicas != ours.replicas and record.version >= ours.version
+        if record.epoch >= ours.epoch or record.owner is None or has_later_set:
             return Deposed.DEPOSED
         self.revision, self._value = found.mod_revision, found.value
         wanted = msgspec.structs.replace(record, epoch=ours.epoch, attempt=ours.attempt, owner=ours.owner)

@@ -409,6 +409,22 @@ def test_a_record_that_has_changed_since_the_claim(change, wins):
     assert bodies(world, "m3") == ["first", "x"]
 
 
+def test_a_successor_that_finds_an_older_set_in_a_restored_etcd_corrects_it():
+    world = busy(managers=2, spares="de")
+    backup = world.etcd.backup()
+    world.set_factor(5)
+    world.run(5_000)
+    keep_busy(world, 600)
+    world.managers["m2"].etcd.watch.interrupted = True
+    world.crash("m1")
+    world.etcd.restore(backup)
+    assert world.members == "abc"
+    keep_busy(world, 2_000, ["m2"])
+    assert len({claim.token for _, claim in sent(world, Claim)}) == 1
+    assert (world.record.owner.manager, world.members) == ("m2", "abcde")
+    assert bodies(world, "m2") == ["first"]
+
+
 def test_an_unreadable_record_is_not_overwritten_by_a_claim():
     world = busy(managers=2)
     world.managers["m2"].etcd.watch.interrupted = True
