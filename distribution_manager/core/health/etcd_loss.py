@@ -2,7 +2,10 @@
 
 Model: such a manager would hear of no changed attribute, no new dead-letter queue and no deletion, and could replace no
 replica. It stays ready and forwards its clients' requests, since no message operation needs etcd.
-Invariant: an outage or an election of etcd itself moves no shard.
+Invariants:
+- An outage or an election of etcd itself moves no shard.
+- No shard goes to a manager that would lose it again for slowness. If the region of etcd's leader is slow, its manager
+  may be the only one that has etcd.
 """
 
 from __future__ import annotations
@@ -11,6 +14,8 @@ from distribution_manager.core.cluster.manager_messages import View
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import ManagerProcess
 from distribution_manager.core.environment import Environment
+from distribution_manager.core.failover.decision import would_be_replaced
+from distribution_manager.core.failover.evidence import health_of
 from distribution_manager.core.health.health_reports import HealthReports
 from distribution_manager.core.health.queue_availability import voters_in
 from distribution_manager.core.limits import ETCD_ELECTION_MS
@@ -60,10 +65,13 @@ class EtcdLoss:
         if leader is None:
             return
         needed = quorum(len(leader.record.replicas))
+        own_ms = health_of(env, shard, leader.record, env.me).delay_ms
         able = [
             manager
             for manager in self._handoffs.managers_in(None)
-            if (view := ahead.get(manager.process)) and len(voters_in(shard, leader.record, view)) >= needed
+            if (view := ahead.get(manager.process))
+            and len(voters_in(shard, leader.record, view)) >= needed
+            and not would_be_replaced(health_of(env, shard, leader.record, manager.process).delay_ms, own_ms)
         ]
         home = env.directory.region_of(leader.record.primary)
         if self._handoffs.give(shard, [manager for manager in able if manager.region == home] or able):

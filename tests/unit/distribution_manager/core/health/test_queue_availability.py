@@ -99,6 +99,17 @@ def test_an_idle_owner_without_etcd_lets_go(world: World) -> None:
     assert world.ask(Send([Content("forwarded")]), manager="m1")[0] is Verdict.DONE
 
 
+def test_an_owner_without_etcd_keeps_its_shard_while_the_other_manager_is_slow(world: World) -> None:
+    first = world.managers["m1"]
+    world.delays.update({way: 400 for node in "abc" for way in (("m2", node), (node, "m2"))})
+    first.etcd.watch.interrupted, first.directory.age_ms = True, 1
+    world.run(12_000)
+    assert world.managers["m2"].core.ownership.takeovers == 0
+    world.delays.clear()
+    world.run(12_000)
+    assert [name for name, manager in world.managers.items() if SHARD in manager.owners] == ["m2"]
+
+
 def test_without_etcd_an_unknown_key_is_not_called_revoked(world: World) -> None:
     directory = world.managers["m1"].directory
     assert directory.access_key("NEW") is None
