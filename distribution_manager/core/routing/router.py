@@ -156,7 +156,7 @@ class Router:
         self.turned_down: set[ShardKey] = set()
         """The shards for which another manager's request has found no owner here. owner_search.py empties it."""
         self.relayed_ms: dict[ShardKey, int] = {}
-        """When a third manager last brought an answer of the shard's owner, within NO_PROGRESS_MS."""
+        """When a manager that was not taken for the shard's owner last brought an answer, within NO_PROGRESS_MS."""
         self.lost_ms: dict[ShardKey, int] = {}
         """When this manager ceased to own each shard, within REDIRECTS_MS."""
         self._admission = admission
@@ -481,7 +481,8 @@ class Router:
                 self._found_no_way(request)
         elif message.owner == owner or (message.owner and message.verdict is Verdict.RETRY):
             self._env.directory.hint(request.shard, message.epoch, message.owner)  # it serves before etcd names it
-        if message.verdict is _DONE and message.owner and message.owner.manager != request.forwarded_to:
+        is_direct = message.owner == owner and request.forwarded_to == owner.manager
+        if message.verdict is _DONE and message.owner and not is_direct:
             self.relayed_ms[request.shard] = self._env.now.monotonic_ms
         if message.verdict is not Verdict.DELEGATED:
             request.finish(message.verdict, message.result, message.summary)

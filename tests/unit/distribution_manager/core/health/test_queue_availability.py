@@ -68,6 +68,27 @@ def test_a_takeover_that_turns_requests_away_is_stalled(world: World) -> None:
     assert (verdict(world).cause, answers) == ("stalled", [])
 
 
+@pytest.mark.parametrize("managers", [2, 3])
+def test_a_stuck_takeover_is_no_outage_while_a_later_owner_answers(managers: int) -> None:
+    """m1's copy of etcd still names m1, so only its relayed requests show that m2 serves."""
+    world = World(managers)
+    assert world.ask(Send([Content("kept")]))[0] is Verdict.DONE
+    first, second = world.managers["m1"], world.managers["m2"]
+    first.etcd.watch.interrupted = True
+    world.loses = lambda source, target, message: "etcd" in (source, target) and "m1" in (source, target)
+    second.step(second.core.ownership.take, SHARD)
+    world.run(1_000)
+    assert world.ask(Send([Content("deposes m1")]), within_ms=10_000)[0] is Verdict.DONE
+    first.directory.refute_hint(SHARD, second.core.env.me)
+    first.step(first.core.ownership.take, SHARD)
+    world.run(1_500)
+    for _ in range(6):
+        assert world.ask(Send([Content("relayed")]))[0] is Verdict.DONE
+        world.run(500)
+    assert first.owners[SHARD].waits_for_etcd
+    assert verdict(world) == AVAILABLE
+
+
 def test_quarantined_replicas_do_not_count(world: World) -> None:
     for name, cause in (("c", ""), ("b", "quarantined")):
         core = world.nodes[name].core
