@@ -3,8 +3,9 @@
 Model: the newest value of each key, by mod_revision. Values come from a watch and from this manager's own transactions.
 A value that cannot be read is kept in ``unreadable`` until the key gets another value. It blocks only the queue, node
 or key that it belongs to.
-Invariants: only a snapshot of all keys may replace a value by an older one. An outdated value costs a request a detour,
-never safety. A queue whose record cannot be read is reported as unreadable, never as missing; so is an access key.
+Invariants: only a snapshot of all keys, or ``correct``, may replace a value by one with a lower revision. An outdated
+value costs a request a detour, never safety. A queue whose record cannot be read is reported as unreadable, never as
+missing; so is an access key.
 """
 
 from __future__ import annotations
@@ -221,6 +222,15 @@ class Directory:
         for item in outcome.found.values():
             if outcome.revision >= self._removal_revision or item.key in self._revisions:
                 self.learn(item)
+
+    def correct(self, item: KeyValue, known_revision: int) -> None:
+        """Takes a value that was read after we knew ``known_revision`` of its key, although it is no newer.
+
+        Then etcd was restored. Nothing changes if the watch has brought another value meanwhile.
+        """
+        if self._revisions.get(item.key) == known_revision >= item.mod_revision:
+            del self._revisions[item.key]
+            self.learn(item)
 
     def learn(self, item: KeyValue) -> None:
         if item.mod_revision <= self._revisions.get(item.key, 0):

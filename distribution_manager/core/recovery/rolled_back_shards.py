@@ -17,6 +17,7 @@ from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import ReplicaId, ShardRecord, encode_record, shard_record_key
 from distribution_manager.core.cluster.transactions import Compare, Put, Transaction
 from distribution_manager.core.environment import Environment
+from distribution_manager.core.shard.takeover import EPOCHS_SKIPPED
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.limits import STORE_AGE_INTERVAL_MS
 from shadowq.protocol.node_messages import FormerStore
@@ -74,9 +75,10 @@ def _look_at(env: Environment, shard: ShardKey, record: ShardRecord, revision: i
     replicas = list(record.replicas)
     for _, place, incarnation in trusted:
         replicas[place] = ReplicaId(node=replicas[place].node, incarnation=incarnation)
-    # a new epoch and version, or a living owner, or what the log says of the set, would put the old record back
+    # Without a new epoch and version, a living owner or the set in the log would put the old record back.
+    # If etcd was rolled back as well, that owner's epoch may be far above the record's.
     accepted = msgspec.structs.replace(
-        record, replicas=tuple(replicas), version=record.version + 1, epoch=record.epoch + 1, owner=None
+        record, replicas=tuple(replicas), version=record.version + 1, epoch=record.epoch + EPOCHS_SKIPPED, owner=None
     )
     newest_ms = min(former.newest_ms for former, _, _ in trusted)
     until_ms = max(former.until_ms for former, _, _ in trusted) + UNREPORTED_MS

@@ -402,8 +402,7 @@ class Membership:
     def _claim_answered(self, record: ShardRecord, found: KeyValue) -> RecordChange | Transaction | Deposed | None:
         """A later lock in etcd wins, and so does an operator's decision. What an earlier owner has written is kept.
 
-        An older set is from a restored etcd, and is corrected. If this owner stepped down instead, it would claim the
-        shard again and again, for as long as its copy of etcd has the newer set.
+        An older set is from a restored etcd, and is corrected. Any other set wins, even with our version.
         """
         ours = self.record
         if record.token == ours.token:
@@ -414,9 +413,12 @@ class Membership:
             self._asked_ms -= MEMBERSHIP_RETRY_MS
             self._env.wake(self._shard, self._env.now.monotonic_ms)
             return None
-        has_later_set = record.replicas != ours.replicas and record.version >= ours.version
-        if record.epoch >= ours.epoch or record.owner is None or has_later_set:
+        has_rival_set = record.replicas != ours.replicas and record.version >= ours.version
+        if record.epoch >= ours.epoch or record.owner is None or has_rival_set:
+            self._env.directory.correct(found, self.revision)  # Otherwise the same claim would be made again.
             return Deposed.DEPOSED
+        if record.version < ours.version:
+            self._env.report(RecordRestored(self._shard, ours))
         self.revision, self._value = found.mod_revision, found.value
         wanted = msgspec.structs.replace(record, epoch=ours.epoch, attempt=ours.attempt, owner=ours.owner)
         return self._begin(RecordChange(corrected(wanted, as_logged(ours)), change_reasons.CLAIMED))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import copy
+
 import msgspec
 import pytest
 
@@ -17,6 +19,7 @@ from distribution_manager.core.cluster.records import (
 from distribution_manager.core.cluster.transactions import Remove, Transaction
 from distribution_manager.core.limits import SETTLE_AFTER_MS, WELL_AFTER_MS
 from distribution_manager.core.queue_config.shard_layout import ACKNOWLEDGE
+from distribution_manager.core.recovery.rolled_back_shards import set_back_shards
 from shadow_nodes.core.replica_catch_up import Pull
 from shadowq.protocol import versions
 from shadowq.protocol.commands import Content, Receive, Send
@@ -409,6 +412,69 @@ def test_a_record_that_has_changed_since_the_claim(change, wins):
     assert bodies(world, "m3") == ["first", "x"]
 
 
+@pytest.mark.parametrize("newer_by", [0, 1])
+def test_a_claim_overwrites_no_other_set_unless_it_is_older(newer_by):
+    world = busy(managers=2)
+    world.delays["m2", "etcd"] = 500
+    world.managers["m2"].etcd.watch.interrupted = True
+    world.crash("m1")
+    world.ask(send("x"), manager="m2")
+    claimed, record = world.managers["m2"].owners[SHARD].record.token, world.record
+    other = msgspec.structs.replace(record, replicas=record.replicas[:2], version=record.version + newer_by)
+    world.write_key(KEY, encode_record(other))
+    tokens = set()
+    world.etcd.listeners.append(lambda: tokens.add(world.record.token))
+    world.run(4_000)
+    assert tokens
+    assert claimed not in tokens
+
+
+@pytest.mark.parametrize("has_lock", [False, True])
+def test_an_owner_from_before_a_rollback_does_not_undo_the_operators_decision(has_lock):
+    world = World(3, spares="de")
+    for _ in range(12):
+        world.ask(send("early"))
+        world.run(1_000)
+    stores, backup = {name: copy.deepcopy(world.nodes[name].store) for name in "abc"}, world.etcd.backup()
+    world.set_factor(5)
+    for lost in ("", "d", "e"):  # The replica set's version rises with each new store.
+        if lost:
+            world.replace_store(lost)
+        for _ in range(12):
+            world.ask(send("later"), within_ms=9_000)
+            world.run(1_000)
+    for name in ("m3", "m1") * 3:
+        world.managers[name].step(world.managers[name].core.ownership.take, SHARD)
+        world.run(1_500)
+    world.run(6_000)
+    keep_busy(world, 600)
+    frozen, other = world.managers["m2"], world.managers["m3"]
+    world.loses = lambda source, target, message: not has_lock and {source, target} == {"m2", "etcd"}
+    world.crash("m1")
+    world.ask(send("x"), manager="m2", within_ms=9_000)
+    world.run(500)
+    assert frozen.owners[SHARD].leader.membership.recorded == has_lock
+    frozen.pause()
+    other.pause()
+    world.etcd.restore(backup)
+    for name, node in world.nodes.items():
+        world.crash(name)
+        node.store = stores[name] if name in stores else node.new_store()
+    for name in world.nodes:
+        world.start(name)
+    other.resume()
+    world.run(12_000)
+    (waiting,) = set_back_shards(other.core.env)
+    world.write_key(KEY, encode_record(waiting.accepted))
+    world.run(3_000)
+    assert world.ask(send("accepted"), manager="m3", within_ms=20_000) == DONE
+    world.loses = lambda *_: False
+    frozen.resume()
+    world.run(15_000)
+    assert not set_back_shards(other.core.env)
+    assert world.ask(send("resumed"), manager="m3", within_ms=20_000) == DONE
+
+
 def test_a_successor_that_finds_an_older_set_in_a_restored_etcd_corrects_it():
     world = busy(managers=2, spares="de")
     backup = world.etcd.backup()
@@ -421,6 +487,24 @@ def test_a_successor_that_finds_an_older_set_in_a_restored_etcd_corrects_it():
     assert world.members == "abc"
     keep_busy(world, 2_000, ["m2"])
     assert len({claim.token for _, claim in sent(world, Claim)}) == 1
+    assert (world.record.owner.manager, world.members) == ("m2", "abcde")
+    assert world.managers["m2"].core.records_restored == 1
+    assert bodies(world, "m2") == ["first"]
+
+
+@pytest.mark.parametrize("change", [{"owner": None}, {"epoch": 9}], ids=["an operator", "a later lock"])
+def test_a_claim_that_loses_to_a_restored_record_is_not_repeated_without_end(change):
+    world = busy(managers=2, spares="de")
+    backup = world.etcd.backup()
+    world.set_factor(5)
+    world.run(5_000)
+    keep_busy(world, 600)
+    world.managers["m2"].etcd.watch.interrupted = True
+    world.crash("m1")
+    world.etcd.restore(backup)
+    world.put(KEY, encode_record(msgspec.structs.replace(world.record, **change)))
+    keep_busy(world, 3_000, ["m2"])
+    assert len({claim.token for _, claim in sent(world, Claim)}) <= 2
     assert (world.record.owner.manager, world.members) == ("m2", "abcde")
     assert bodies(world, "m2") == ["first"]
 
