@@ -83,5 +83,5 @@ def decide(owner: Health, candidate: Candidate, *, is_harmless: bool) -> Failure
 
 
 def would_be_replaced(delay_ms: int, rival_ms: int) -> bool:
-    """The same rule for two running managers, of which neither need be the owner. For readiness and failback."""
+    """The same rule for two running managers, of which neither need be the owner."""
     return decide(Health(delay_ms), Candidate(Health(rival_ms), rival_ms), is_harmless=True) is not None

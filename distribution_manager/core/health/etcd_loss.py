@@ -12,10 +12,11 @@ from __future__ import annotations
 
 from distribution_manager.core.cluster.manager_messages import View
 from distribution_manager.core.cluster.quorum import quorum
-from distribution_manager.core.cluster.records import ManagerProcess
+from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.failover.decision import would_be_replaced
 from distribution_manager.core.failover.evidence import health_of
+from distribution_manager.core.failover.succession import may_be_taken_in_doubt
 from distribution_manager.core.health.health_reports import HealthReports
 from distribution_manager.core.health.queue_availability import voters_in
 from distribution_manager.core.limits import ETCD_ELECTION_MS
@@ -65,14 +66,18 @@ class EtcdLoss:
         if leader is None:
             return
         needed = quorum(len(leader.record.replicas))
-        own_ms = health_of(env, shard, leader.record, env.me).delay_ms
         able = [
             manager
             for manager in self._handoffs.managers_in(None)
             if (view := ahead.get(manager.process))
             and len(voters_in(shard, leader.record, view)) >= needed
-            and not would_be_replaced(health_of(env, shard, leader.record, manager.process).delay_ms, own_ms)
+            and not self._would_come_back(shard, leader.record, manager.process)
         ]
         home = env.directory.region_of(leader.record.primary)
         if self._handoffs.give(shard, [manager for manager in able if manager.region == home] or able):
             self._router.send(shard, None, lambda *_: None)  # only its replicas can tell an idle owner of the next one
+
+    def _would_come_back(self, shard: ShardKey, record: ShardRecord, taker: ManagerProcess) -> bool:
+        env = self._env
+        taker_ms, own_ms = (health_of(env, shard, record, one).delay_ms for one in (taker, env.me))
+        return may_be_taken_in_doubt(env, shard, record) and would_be_replaced(taker_ms, own_ms)

@@ -39,10 +39,7 @@ class HealthReports:
         self._looked_ms, before, self._since_ms = now_ms, self._since_ms, {}
         turning_away, self._ownership.turning_away = self._ownership.turning_away, {}
         for shard in dict.fromkeys([*before, *turning_away, *self._router.busy_shards()]):
-            owner = owners.get(shard)
-            if owner is None or (owner.waits_for_etcd and self.is_relayed(shard)):
-                continue  # If another manager serves the shard, a takeover that waits holds nobody up.
-            if owner.leader is None or owner.stalled_ms():
+            if (owner := owners.get(shard)) is not None and (owner.leader is None or owner.stalled_ms()):
                 since_ms = now_ms - owner.stalled_ms()
                 self._since_ms[shard] = before.get(shard, since_ms) if owner.leader is None else since_ms
         stalled = [shard for shard, since_ms in self._since_ms.items() if now_ms - since_ms >= NO_PROGRESS_MS]

@@ -156,7 +156,7 @@ class Router:
         self.turned_down: set[ShardKey] = set()
         """The shards for which another manager's request has found no owner here. owner_search.py empties it."""
         self.relayed_ms: dict[ShardKey, int] = {}
-        """When a manager that was not taken for the shard's owner last brought an answer, within NO_PROGRESS_MS."""
+        """When a third manager last brought an answer of the shard's owner, within NO_PROGRESS_MS."""
         self.lost_ms: dict[ShardKey, int] = {}
         """When this manager ceased to own each shard, within REDIRECTS_MS."""
         self._admission = admission
@@ -479,10 +479,9 @@ class Router:
                     self._env.directory.refute_hint(request.shard, owner)
             else:  # the answer is that of a relay
                 self._found_no_way(request)
-        elif message.owner == owner or (message.owner and message.verdict is Verdict.RETRY):
+        elif message.owner == owner or (message.owner and message.verdict in (Verdict.RETRY, _DONE)):
             self._env.directory.hint(request.shard, message.epoch, message.owner)  # it serves before etcd names it
-        is_direct = message.owner == owner and request.forwarded_to == owner.manager
-        if message.verdict is _DONE and message.owner and not is_direct:
+        if message.verdict is _DONE and message.owner and message.owner.manager != request.forwarded_to:
             self.relayed_ms[request.shard] = self._env.now.monotonic_ms
         if message.verdict is not Verdict.DELEGATED:
             request.finish(message.verdict, message.result, message.summary)

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
 from distribution_manager.admin.monitoring.availability_counts import Verdicts
 from distribution_manager.core.cluster.manager_messages import Verdict
-from distribution_manager.core.cluster.records import UnreadableValueError, encode_record, shard_record_key
+from distribution_manager.core.cluster.records import UnreadableValueError, encode_record, meta_key, shard_record_key
 from distribution_manager.core.cluster.transactions import Transaction
+from distribution_manager.core.queue_config.shard_layout import ACKNOWLEDGE
 from shadowq.protocol.commands import Content, Send
 from shadowq.protocol.limits import TROUBLED_SHARDS_MAX
 from shadowq.protocol.node_messages import Faults, Fenced, Load
 from shadowq.protocol.verdicts import AVAILABLE, QueueVerdict
-from tests.cluster.cluster import SHARD
+from tests.cluster.cluster import QUEUE_ID, SHARD
 from tests.cluster.virtual_cluster import World
 
 
@@ -68,8 +70,8 @@ def test_a_takeover_that_turns_requests_away_is_stalled(world: World) -> None:
     assert (verdict(world).cause, answers) == ("stalled", [])
 
 
-@pytest.mark.parametrize("managers", [2, 3])
-def test_a_stuck_takeover_is_no_outage_while_a_later_owner_answers(managers: int) -> None:
+@pytest.mark.parametrize(("managers", "cause_without_m2"), [(2, "stalled"), (3, "stale-view")])
+def test_a_stuck_takeover_is_no_outage_while_a_later_owner_answers(managers: int, cause_without_m2: str) -> None:
     """m1's copy of etcd still names m1, so only its relayed requests show that m2 serves."""
     world = World(managers)
     assert world.ask(Send([Content("kept")]))[0] is Verdict.DONE
@@ -87,6 +89,9 @@ def test_a_stuck_takeover_is_no_outage_while_a_later_owner_answers(managers: int
         world.run(500)
     assert first.owners[SHARD].waits_for_etcd
     assert verdict(world) == AVAILABLE
+    world.crash("m2")
+    world.run(10_000)
+    assert first.core.judge().shard(SHARD).cause == cause_without_m2
 
 
 def test_quarantined_replicas_do_not_count(world: World) -> None:
@@ -128,6 +133,16 @@ def test_an_owner_without_etcd_keeps_its_shard_while_the_other_manager_is_slow(w
     assert world.managers["m2"].core.ownership.takeovers == 0
     world.delays.clear()
     world.run(12_000)
+    assert [name for name, manager in world.managers.items() if SHARD in manager.owners] == ["m2"]
+
+
+@pytest.mark.parametrize(("slow", "attributes"), [(["m1", "m2"], {}), (["m2"], {ACKNOWLEDGE: "first"})])
+def test_a_slow_manager_gets_a_shard_that_would_stay_there(world: World, slow: list[str], attributes: dict) -> None:
+    world.put(meta_key(QUEUE_ID), encode_record(msgspec.structs.replace(world.queue, attributes=attributes, version=9)))
+    first = world.managers["m1"]
+    world.delays.update({way: 400 for name in slow for node in "abc" for way in ((name, node), (node, name))})
+    first.etcd.watch.interrupted, first.directory.age_ms = True, 1
+    world.run(20_000)
     assert [name for name, manager in world.managers.items() if SHARD in manager.owners] == ["m2"]
 
 
