@@ -90,11 +90,14 @@ class ShardTime:
         """Stale replicas and Unix clocks do not know if the last owner has lost a moment. It is not made up.
 
         Up to CLOCK_SKEW_MAX_MS, even if all others disagree: a timeout may end late, but not early. A larger gap
-        may be a witness's own fault, unless this machine's Unix clock confirms it.
+        is a witness's own fault if another replica has counted it, and this machine's Unix clock does not confirm the
+        witness. Unix clocks alone prove no gap, since they may all have been set.
         """
         latest_ms = max((greatest for _, greatest in self._witnesses()), default=offset_ms)
         is_confirmed = abs(self._own_offset_ms() - latest_ms) <= REPLICAS_APART_MS_MAX
-        return min(offset_ms, latest_ms) if is_confirmed or offset_ms - latest_ms <= CLOCK_SKEW_MAX_MS else offset_ms
+        counted = (self._views[name][1] for name, answer in self._answers.items() if answer.leeway_ms is not None)
+        is_refuted = min(offset_ms, max(counted, default=latest_ms)) - latest_ms > CLOCK_SKEW_MAX_MS
+        return offset_ms if is_refuted and not is_confirmed else min(offset_ms, latest_ms)
 
     def _acceptable(self, offset_ms: int) -> int:
         """Replicas refuse a time far ahead of theirs. If that would leave no quorum, theirs counts, right or not."""

@@ -448,3 +448,19 @@ def test_a_lone_witness_knows_that_the_owner_had_just_stood_still(stopped_ms: in
     assert receive(world, "m2") == []
     world.run(visible_ms - world.ms - 100)
     assert receive(world, "m2") == []
+
+
+@pytest.mark.parametrize("restarted", ["c", "bc"])
+def test_restarted_replicas_do_not_outvote_a_witness_after_all_clocks_were_set(restarted: str) -> None:
+    world = World(managers=2)
+    world.ask(SEND)
+    world.run(1_000)
+    assert len(receive(world)) == 1
+    received_ms = world.ms
+    world.run(100)
+    for name in ("m1", "m2", *"bc"):
+        world.crash(name)
+    set_clocks(world, MINUTE_MS)
+    for name in (*restarted, "m2"):
+        world.start(name)
+    assert_hidden_for_its_time(world, received_ms)
