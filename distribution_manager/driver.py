@@ -85,6 +85,20 @@ class Answer(msgspec.Struct, frozen=True, gc=False):
     """Why this manager has refused it."""
 
 
+class Wait:
+    """Lets a caller end a long poll early. The poll still returns the messages that it has just taken."""
+
+    __slots__ = ("is_over", "on_end")
+
+    def __init__(self) -> None:
+        self.is_over = False
+        self.on_end: Callable[[], None] = lambda: None
+
+    def end(self) -> None:
+        self.is_over = True
+        self.on_end()
+
+
 ORIGIN: ContextVar[Origin] = ContextVar("origin", default=NO_ORIGIN)
 """The client's request for which the present task works. Front ends set it, and operations take it along."""
 
@@ -92,8 +106,8 @@ ORIGIN: ContextVar[Origin] = ContextVar("origin", default=NO_ORIGIN)
 class ManagerDriver:
     __slots__ = (  # without them, CPython is slow to read more than 30 attributes
         "__dict__", "__weakref__", "_after_answers", "_alarm", "_alarm_s", "_answers", "_calls", "_clock",
-        "_expected_calls", "_expected_until_ms", "_has_next_round", "_in_turn", "_introduced",
-        "_last_steps", "_loop", "_managers", "_pause", "_staged", "_tasks", "_turn_began_ms", "cluster", "coordination",
+        "_expected_calls", "_expected_until_ms", "_has_next_round", "_in_turn", "_introduced", "_last_steps", "_loop",
+        "_managers", "_pause", "_polls", "_staged", "_tasks", "_turn_began_ms", "cluster", "coordination",
         "core", "cpu_scheduler", "directory", "key_prefix", "links", "on_event", "on_fatal", "on_greeted",
         "on_inspected", "reach", "stopping",
     )  # fmt: skip
@@ -155,8 +169,8 @@ class ManagerDriver:
         """As it was asked for: the loop rounds a timer's own time."""
         self._tasks = BackgroundTasks(log, "a task of the driver failed")
         self.stopping = False
-        """Long polls then end with what their current slice brings. A client that was cut off instead would leave a
-        receive behind, which takes messages that nobody gets."""
+        self._polls: dict[Later[Answer], QueuePoll] = {}
+        """The receives that may wait."""
         self.on_fatal: Callable[[], None] = lambda: None
         """Called when a turn, the heartbeats or the watch of etcd fail. The process must end then: it would look alive,
         but could not work."""
@@ -483,39 +497,49 @@ class ManagerDriver:
         self.core.router.flow.withdraw(origin)
 
     def receive(
-        self,
-        shard: ShardKey,
-        command: Receive,
-        wait_ms: int,
-        key: str = "",
-        *,
-        goes_on: Callable[[], bool] = lambda: True,
+        self, shard: ShardKey, command: Receive, wait_ms: int, key: str = "", *, wait: Wait | None = None
     ) -> Later[Answer]:
-        """Waits up to ``wait_ms`` for messages of any shard of the queue. Cancel it to hang up.
-
-        ``goes_on``: is asked about once a second. If it says no, the receive ends without messages.
-        """
+        """Waits up to ``wait_ms`` for messages of any shard of the queue. Cancel it to hang up."""
         later: Later[Answer] = Later()
         self.count_call()
         if wait_ms or not self._in_turn:  # by the turn's time, a wait could end early
             self.enter()
-        answered, wanted = partial(self._answered, later), lambda: later.waits and not self.stopping and goes_on()
-        origin = ORIGIN.get()
+        answered, origin = partial(self._answered, later), ORIGIN.get()
+
+        def wanted() -> bool:
+            return later.waits and not (self.stopping or (wait is not None and wait.is_over))
 
         def begin() -> None:
-            poll = self.core.receive(shard, command, wait_ms, answered, wanted, key=key, origin=origin)
-            later.on_cancel = partial(self._hang_up, poll)
+            waits = wait_ms > 0 and wanted()
+            poll = self.core.receive(shard, command, wait_ms * waits, answered, wanted, key=key, origin=origin)
+            later.on_cancel = partial(self._hang_up, later, poll)
+            if waits and not poll.ended:
+                self._polls[later] = poll
 
+        if wait is not None:
+            wait.on_end = partial(self._end_wait, later)
         if self._staged is None:
             begin()
         else:
             self._staged.append((later, begin))
         return later
 
+    def _end_wait(self, later: Later[Answer]) -> None:
+        if (poll := self._polls.pop(later, None)) is not None:
+            self.enter()
+            poll.end_wait()
+
+    def end_long_polls(self) -> None:
+        """For a shutdown. A client that was cut off instead could leave messages hidden that it has just taken."""
+        self.stopping = True
+        for later in list(self._polls):
+            self._end_wait(later)
+
     def _answered(
         self, later: Later[Answer], request: Request, verdict: Verdict, result: Result | None, summary: Summary | None
     ) -> None:
         answer = Answer(request.shard, request.session, request.counter, verdict, result, summary, request.bottleneck)
+        self._polls.pop(later, None)
         self._answers.append((later, answer, request))
         if self._pause is not None:
             self._end_pause()
@@ -527,7 +551,8 @@ class ManagerDriver:
         self.core.env.transact(transaction, future.set_result)
         return await future
 
-    def _hang_up(self, poll: QueuePoll) -> None:
+    def _hang_up(self, later: Later[Answer], poll: QueuePoll) -> None:
+        self._polls.pop(later, None)
         self.enter()
         poll.hang_up()
 

@@ -52,7 +52,6 @@ from distribution_manager.coordination.etcd_settings import EtcdSettings
 from distribution_manager.core.cluster.records import ManagerRecord, encode_record, manager_key
 from distribution_manager.core.cluster.transactions import Put, Transaction
 from distribution_manager.core.events import Event, ReachChanged
-from distribution_manager.core.limits import LONG_POLL_SLICE_MS
 from distribution_manager.core.manager import CoreConfig
 from distribution_manager.core.placement.automatic_promotion import PromotionConfig
 from distribution_manager.core.placement.learned_forecast import Network
@@ -105,8 +104,8 @@ REGISTRATION_SECONDS = 0.2
 """How often a failed registration is repeated."""
 REGISTRATION_LOOK_SECONDS = 2.0
 """How often this manager checks that it is still in the registry."""
-SHUTDOWN_SECONDS_MAX = LONG_POLL_SLICE_MS / 1000 + 1.0
-"""Enough for long polls to end by themselves."""
+SHUTDOWN_SECONDS_MAX = 2.0
+"""How long a manager that stops waits for the answers to its clients' open calls."""
 KEY_CHECK_SECONDS_MAX = 2.0
 RELEASE_POLL_SECONDS = 0.01
 RELEASE_POLLS_MAX = 100
@@ -227,7 +226,7 @@ class Manager:
         """Hands its shards to other managers, ends the clients' requests, and leaves the registry."""
         self.health.stopping = True
         await self._release_shards()
-        self.driver.stopping = True
+        self.driver.end_long_polls()
         self.links.listener.close()
         self._client_listener.close()
         shutdowns = [server.shutdown(SHUTDOWN_SECONDS_MAX) for server in self._stream_servers]

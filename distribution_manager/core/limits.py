@@ -14,6 +14,7 @@ from shadowq.protocol.limits import (
     OPERATION_HOLD_MS,
     SESSION_IDLE_MS,
     SILENCE_BOUND_MS,
+    WAIT_MS_MAX,
 )
 
 # --- sequencing ----------------------------------------------------------------------------------------------------
@@ -134,9 +135,21 @@ messages, or else is SUMMARY_AGE_MS_MAX old. Metrics lag by that much."""
 CONFIRMED_RESULT_BYTES_MIN = 64 * KIB
 CONFIRM_RESULTS_MS = 500
 """Replicas keep a result until a later operation confirms it. For one of this size, a Tick does so after this long."""
-LONG_POLL_SLICE_MS = 1_000
-"""A waiting receive is repeated this often, each time with a new operation id. An old id would make replicas keep the
-results of all later operations."""
+
+# --- long polls: docs/design/long-polls.md -------------------------------------------------------------------------
+
+WAIT_GRID_MS_MAX = 256
+WAIT_GRID_SHARE = 32
+"""A wait is lengthened by at most this many milliseconds, and by one part in so many, to end together with others."""
+ASKER_SILENT_TICKS = 4
+"""If a manager has sent nothing for so many heartbeats, its waiting receives take no messages any more."""
+BRIEF_WAIT_MS = 1_000
+"""A request waits for this long at a time if the owner would not notice that its client has gone. A wait that keeps
+results in the replicas' memory may be ended after this long, too."""
+PINNED_RESULTS_MAX = 256
+"""Replicas keep the results of all operations after a manager's oldest open one. After so many, a wait is renewed."""
+ROUND_GAP_MS_MAX = 50
+"""A read-index round waits for the previous one's first quorum, but no longer than this."""
 
 # --- ownership -----------------------------------------------------------------------------------------------------
 
@@ -252,11 +265,10 @@ assert 2 * HEARTBEAT_INTERVAL_MS < QUORUM_HEARD_MS_MAX, "an idle link must not l
 assert 2 * SHARD_LISTS_INTERVAL_MS < TOMBSTONE_KEPT_MS_MIN, "nodes must have listed a source before it is judged"
 assert RESULT_BOUND_MS < SILENCE_BOUND_MS < OPERATION_HOLD_MS
 assert ADMISSION_WAIT_MS < ADMISSION_WAIT_MS_MAX < OPERATION_HOLD_MS - 1_000, "an admitted call needs time to commit"
-assert LONG_POLL_SLICE_MS < OPERATION_HOLD_MS
 assert FIRST_LINKS_MS < UNREACHED_MS < OPERATION_HOLD_MS
 assert 2 * ADOPTION_STAGGER_MS < IDLE_AFTER_MS, "the third successor must have its turn at the full pace"
 assert UNSEEN_GRACE_MS > HEARTBEAT_INTERVAL_MS
-assert OPERATION_HOLD_MS + LONG_POLL_SLICE_MS + DEADLINE_SLACK_MS + CLOCK_SKEW_MAX_MS < SESSION_IDLE_MS
+assert OPERATION_HOLD_MS + WAIT_MS_MAX + DEADLINE_SLACK_MS + CLOCK_SKEW_MAX_MS < SESSION_IDLE_MS
 assert COMMIT_NOTICE_MS < SHARD_LEAD_MAX_MS, "an owner may learn so late how old its first message is"
 
 ETCD_ELECTION_MS = 5_000

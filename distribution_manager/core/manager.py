@@ -132,7 +132,7 @@ class ManagerCore:
         self.router = Router(
             env, ownership.own, ownership.disowned, ownership.unreached, ownership.next_owner, admission=self.admission
         )
-        self.router.refuses = self.reach.refuses
+        self.router.refuses, self.router.wait_ended = self.reach.refuses, ownership.wait_ended
         self._rerouting = Rerouting(env, self.router)
         self._heartbeats = Heartbeats(env, self.router.review_ways)
         self._owner_search = OwnerSearch(env, self.router, self.ownership)
@@ -415,6 +415,8 @@ class ManagerCore:
         metadata = self.directory.queues.get(queue_id)
         if metadata is None:
             return
+        if (dispatcher := self._dispatchers.by_queue.get(queue_id)) is not None:
+            dispatcher.look_soon()
         for shard in metadata.shard_keys:
             self.router.flow.reroute(shard)
             owner = self.ownership.owners.get(shard)

@@ -127,6 +127,11 @@ class Ownership:
             self.turning_away[request.shard] = None
         return is_taken
 
+    def wait_ended(self, request: Request) -> None:
+        owner = self.owners.get(request.shard)
+        if owner is not None and isinstance(owner.state, Leader):
+            owner.state.wait_ended(request)
+
     def take_if_due(self, shard: ShardKey, stagger_ms: int = SUCCESSOR_STAGGER_MS) -> ShardOwner | None:
         env, directory = self._env, self._env.directory
         known = directory.shards.get(shard)

@@ -24,7 +24,7 @@ from distribution_manager.core.metadata import idempotent_changes
 from distribution_manager.core.queue_config.shard_layout import live_shards_with, places_by_shard, shard_of_group
 from distribution_manager.core.queue_config.task_attributes import STATUS_RETENTION
 from distribution_manager.core.resend_detector import ResendDetector
-from distribution_manager.driver import Answer, ManagerDriver
+from distribution_manager.driver import Answer, ManagerDriver, Wait
 from distribution_manager.later import Later, OrCoroutine
 from distribution_manager.queues.errors import (
     InvalidMessageError,
@@ -49,6 +49,7 @@ from distribution_manager.queues.results import REASONS, Counts, Message, Refusa
 from distribution_manager.queues.retry_headers import NO_INVOCATION, Invocation, without
 from distribution_manager.queues.shard_calls import batched, references_by_shard, together
 from distribution_manager.queues.task_checks import Asker, TaskChecks
+from distribution_manager.queues.waiting_permissions import WaitingPermissions
 from shadowq.protocol import versions
 from shadowq.protocol.commands import (
     FINGERPRINT_BYTES,
@@ -102,6 +103,7 @@ class MessageCalls(QueueFinder):
         self._task_checks = TaskChecks(driver, access, self.find_queue)
         self.refused_attempts = RefusedAttempts()
         self._recent_sends = ResendDetector()
+        self._permissions = WaitingPermissions(driver.directory.queue)
         self._unrecorded_purges = deque[bytes](maxlen=UNRECORDED_PURGES_MAX)
 
     def send(
@@ -255,6 +257,7 @@ class MessageCalls(QueueFinder):
         invocation: Invocation = NO_INVOCATION,
         only_again: bool = False,
         as_loan: bool = False,
+        wait: Wait | None = None,
     ) -> Later[list[Message]]:
         """At most ``max_messages`` messages; waits up to ``wait_ms`` for the first. Raises OperationRefusedError.
 
@@ -276,8 +279,12 @@ class MessageCalls(QueueFinder):
             attempt = FIRST_ATTEMPT
         wanted = 0 if only_again else max_messages
         command = Receive(wanted, visibility_timeout_ms, attempt_id, consumer=consumer, calls=call, attempt=attempt)
-        if not self.access.enforced or principal is INTERNAL:
-            return self._receive(queue, command, wait_ms, principal.access_key_id, self.driver.receive)
+        is_checked = self.access.enforced and principal is not INTERNAL
+        wait = wait or (Wait() if is_checked and wait_ms else None)
+        poll = self.driver.receive if wait is None else partial(self.driver.receive, wait=wait)
+        received = self._receive(queue, command, wait_ms, principal.access_key_id, poll)
+        if not is_checked:
+            return received
 
         def refusal() -> RejectedError | None:
             try:
@@ -286,12 +293,17 @@ class MessageCalls(QueueFinder):
                 return error.with_traceback(None)
             return None
 
-        def answer(messages: list[Message]) -> OrCoroutine[list[Message]]:
+        def answer(outcome: list[Message] | BaseException) -> OrCoroutine[list[Message]]:
+            if wait is not None:
+                self._permissions.remove(principal, queue.name, wait)
+            if isinstance(outcome, BaseException):
+                raise outcome
             error = refusal()
-            return messages if error is None else self._give_back(queue, messages, principal, error)
+            return outcome if error is None else self._give_back(queue, outcome, principal, error)
 
-        poll = partial(self.driver.receive, goes_on=lambda: refusal() is None) if wait_ms else self.driver.receive
-        return self._receive(queue, command, wait_ms, principal.access_key_id, poll).then(answer)
+        if wait is not None:
+            self._permissions.add(principal, queue.name, wait, refusal)
+        return received.always(answer)
 
     async def _give_back(
         self, queue: QueueMetadata, messages: list[Message], principal: Principal, error: RejectedError

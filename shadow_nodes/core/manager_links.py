@@ -89,6 +89,9 @@ class ManagerLinks:
         known = self._links[link]
         return known.manager, known.process_id
 
+    def other_than(self, link: LinkId) -> list[LinkId]:
+        return [other for other in self._links if other != link]
+
     def link_to(self, process_id: int) -> LinkId | None:
         found = (link for link, known in self._links.items() if known.process_id == process_id and not known.superseded)
         return next(found, None)

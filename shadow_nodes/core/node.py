@@ -343,11 +343,14 @@ class NodeCore:
         if replica.installing:
             return  # a snapshot is about to replace its log: the new owner will ask again
         self._links.check_version(link, replica.machine.version)  # the link may be older than the shard's version
-        answer = replica.fence(message, self._aging.incarnation, now)
+        former, answer = replica.promised, replica.fence(message, self._aging.incarnation, now)
         if replica.promised == message.token and replica.machine.version >= versions.CLAIMS:
             replica.holder = message.token, self._links.process(link)
         self._pending.changed(replica)
         self._pending.after_write.append((link, answer))
+        if former not in (NO_TOKEN, replica.promised):
+            # An idle owner would not notice that it is replaced, and receives would wait there in vain.
+            self._pending.after_write += [(other, replica.stale(former)) for other in self._links.other_than(link)]
 
     def _new_replica(self, shard: ShardKey) -> Replica:
         replica = Replica(ReplicaRecord(shard), self.checked, self.config.log_retained_bytes, self.losses)

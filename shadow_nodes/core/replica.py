@@ -280,7 +280,7 @@ class Replica:
         """Whether the promise forbids this token. Only the promised token and greater epochs are allowed."""
         return token != self.promised and token.epoch <= self.promised.epoch
 
-    def _stale(self, token: Token) -> Stale:
+    def stale(self, token: Token) -> Stale:
         holder = self.holder[1] if self.holder is not None and self.holder[0] == self.promised else None
         return Stale(self.shard, token, self.promised, holder)
 
@@ -289,7 +289,7 @@ class Replica:
         if message.token == self.promised:
             return None
         if self.refuses(message.token) or self.log.last.epoch > message.replaces:
-            return self._stale(message.token)
+            return self.stale(message.token)
         if self._may_be_relearning:
             return Unsettled(self.shard, message.token)
         newest = self._newest_set()
@@ -309,7 +309,7 @@ class Replica:
         """Promises the token, unless the present promise forbids it. Send the answer only after the write."""
         token = message.token
         if self.refuses(token):
-            return self._stale(token)
+            return self.stale(token)
         shard_ms = self.shard_ms(now)
         if token != self.promised:
             self.promised = token
@@ -391,7 +391,7 @@ class Replica:
         """The reason to refuse this owner, or entries after this position; None if there is none."""
         token, previous = message.token, message.previous
         if token != self.promised:
-            return self._stale(token)
+            return self.stale(token)
         if token.epoch < self.log.last.epoch:
             # this owner made it copy, and it got entries that a later owner has committed
             return Stale(self.shard, token, Token(self.log.last.epoch, 0))
@@ -511,7 +511,7 @@ class Replica:
     def answer(self, message: Ask, now: Now, room_bytes: int = RESULTS_BYTES_MAX) -> Answered | Stale:
         """The results of operations by their ids, up to the one that fills ``room_bytes``. The others are PENDING."""
         if message.token != self.promised:
-            return self._stale(message.token)
+            return self.stale(message.token)
         answers: list[tuple[int, int, AnswerState, Result | None]] = []
         may_read = not self.installing  # the rows that have its contents are being replaced
         for session, counter in message.operations:
@@ -578,7 +578,7 @@ class Replica:
         An owner asks only after its Fenced, so all of it is written.
         """
         if message.token != self.promised:
-            return self._stale(message.token)
+            return self.stale(message.token)
         if message.after_seq < self.log.start.seq:
             return Log(self.shard, message.token, message.after_seq, [], available=False)
         entries = self._store.read_log(self.shard, message.after_seq, self.log.last.seq, APPEND_BYTES_MAX)

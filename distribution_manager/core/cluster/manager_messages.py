@@ -179,11 +179,13 @@ class Reply(Value, frozen=True, tag=5):
 
 
 class Withdraw(Value, frozen=True, tag=7):
-    """The client of this Forward has hung up. Its receive must not take messages any more. There is no answer."""
+    """The client of this Forward has hung up. Its receive must not take messages any more."""
 
     request: int
     shard: ShardKey = ""
     """Release 0.4 sends it, to keep the order on its interleaved links. Nobody reads it."""
+    only_wait: bool = False
+    """The client is still there, and only its wait ends. Release 0.4 ignores this, and replies with EXPIRED."""
 
 
 class Handoff(Value, frozen=True, tag=6):

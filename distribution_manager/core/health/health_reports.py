@@ -38,7 +38,7 @@ class HealthReports:
             return
         self._looked_ms, before, self._since_ms = now_ms, self._since_ms, {}
         turning_away, self._ownership.turning_away = self._ownership.turning_away, {}
-        for shard in dict.fromkeys([*before, *turning_away, *self._router.busy_shards()]):
+        for shard in dict.fromkeys([*before, *turning_away, *self._router.due_shards()]):
             if (owner := owners.get(shard)) is not None and (owner.leader is None or owner.stalled_ms()):
                 since_ms = now_ms - owner.stalled_ms()
                 self._since_ms[shard] = before.get(shard, since_ms) if owner.leader is None else since_ms

@@ -26,10 +26,12 @@ class OwnerSearch:
         self._ownership = ownership
 
     def tick(self) -> None:
-        wanted = dict.fromkeys([*self._router.busy_shards(), *sorted(self._router.turned_down)])
+        is_impaired = bool(self._env.links.report_of(self._env.me).impaired)
+        shards = self._router.busy_shards() if is_impaired else self._router.due_shards()
+        wanted = dict.fromkeys([*shards, *sorted(self._router.turned_down)])
         self._router.turned_down.clear()
         self._ask(WhoOwns(list(filter(self._is_in_doubt, wanted))))
-        if self._env.links.report_of(self._env.me).impaired:
+        if is_impaired:
             self._ask(WhoOwns(list(filter(self._is_impaired, wanted)), are_stuck=True))
 
     def _ask(self, question: WhoOwns) -> None:

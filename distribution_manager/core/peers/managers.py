@@ -20,11 +20,12 @@ from distribution_manager.core.cluster.manager_messages import (
     WhoOwns,
     Withdraw,
 )
-from distribution_manager.core.environment import Environment, ReplyTo
+from distribution_manager.core.environment import ConnectionId, Environment, ReplyTo
 from distribution_manager.core.failover.heartbeats import Heartbeats
 from distribution_manager.core.failover.partition_detector import PartitionDetector
 from distribution_manager.core.health.health_reports import HealthReports
 from distribution_manager.core.health.owner_search import OwnerSearch
+from distribution_manager.core.limits import ASKER_SILENT_TICKS
 from distribution_manager.core.placement.handoff import Handoffs
 from distribution_manager.core.placement.placer import Placer
 from distribution_manager.core.routing.router import Router
@@ -52,8 +53,15 @@ class ManagerPeers:
         self._handoffs = handoffs
         self._views = views
         self._placer = placer
+        self._silent_ticks: dict[ConnectionId, int] = {}
+        """For each manager that asks. Ticks are counted, because this process may stall as well."""
 
     def tick(self) -> None:
+        self._silent_ticks = {connection: ticks + 1 for connection, ticks in self._silent_ticks.items()}
+        for connection in [
+            connection for connection, ticks in self._silent_ticks.items() if ticks > ASKER_SILENT_TICKS
+        ]:
+            self.hung_up(connection)
         for manager, other in self._env.links.managers.items():
             other.round_trip.under_way += 1
             self._env.send_to_manager(manager, ManagerPing(self._env.now.monotonic_ms))
@@ -94,6 +102,8 @@ class ManagerPeers:
 
     def asks(self, connection: ReplyTo, messages: list[ManagerMessage]) -> None:
         """Questions of a manager that has dialled us. No messages: a part of a large frame has come."""
+        if isinstance(connection, int):
+            self._silent_ticks[connection] = 0
         if not messages and self._env.version >= versions.CLAIMS:
             self._env.reply(connection, ManagerPulse())
         for message in messages:
@@ -104,12 +114,14 @@ class ManagerPeers:
             elif isinstance(message, Handoff):
                 self._handoffs.offered(message)
             elif isinstance(message, Withdraw):
-                self._router.withdrawn(connection, message.request)
+                self._router.withdrawn(connection, message)
             elif isinstance(message, WhoOwns):
                 self._owner_search.asked(connection, message)
             elif isinstance(message, ManagerPing):
                 self._env.reply(connection, ManagerPong(message.sent_at, self._placer.load(), self._views.own()))
 
     def hung_up(self, connection: ReplyTo) -> None:
-        """A connection has ended over which another manager asked."""
+        """A connection over which another manager asked has ended, or is silent."""
+        if isinstance(connection, int):
+            self._silent_ticks.pop(connection, None)
         self._router.askers_gone(lambda way: way == connection)

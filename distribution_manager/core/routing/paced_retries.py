@@ -46,7 +46,7 @@ class PacedRetries:
         if self._reorders and self._reordered < REORDERS_MAX:
             self._reordered, self._steps_in_order = self._reordered + 1, 0
             self._due, self._reorders = {}, False
-        self._due |= dict.fromkeys(sorted(waiting, key=lambda shard: min(one.arrived_ms for one in waiting[shard])))
+        self._due |= dict.fromkeys(sorted(waiting, key=lambda shard: min(one.wait_until_ms for one in waiting[shard])))
         self._per_step = max(self._per_step, ceil(len(self._due) / STEPS_MAX))
         if is_idle:
             self._step()

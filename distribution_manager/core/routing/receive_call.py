@@ -1,7 +1,7 @@
 """A client's receive, until it is answered or the client hangs up. A short poll is one that waits 0 ms.
 
-Model: a long poll is cut into slices of LONG_POLL_SLICE_MS. Each is an operation with a new id, because replicas keep
-all results that are newer than the oldest open id. When the client hangs up, the present slice is withdrawn, so that it
+Model: a long poll is one operation, which waits at the shard's owner. If that ends early without messages, as after a
+failover, another one waits for the rest of the time. When the client hangs up, the operation is withdrawn, so that it
 takes no messages which nobody gets. If it has just taken some, other clients get them after their visibility timeout.
 If messages arrive after that timeout, the receive is repeated, and their receive counts do not rise. A short poll that
 found only dead letters looks behind them, as in SQS.
@@ -17,7 +17,6 @@ import msgspec
 
 from distribution_manager.core.cluster.manager_messages import Origin, Verdict
 from distribution_manager.core.environment import Environment
-from distribution_manager.core.limits import LONG_POLL_SLICE_MS
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.routing.router import OnAnswer, Router
 from shadowq.protocol.commands import Batch, Receive, Result, ShardKey, Summary
@@ -25,7 +24,7 @@ from shadowq.protocol.commands import Batch, Receive, Result, ShardKey, Summary
 LATE_RECEIVES_MAX = 3
 """How often a receive is repeated because its messages arrived after their visibility timeout."""
 SPIN_GUARD_MS = 20
-"""If a slice came back empty at once, the next one follows after this pause."""
+"""If an operation came back empty at once, the next one follows after this pause."""
 BEHIND_DEAD_LETTERS_MS = 1_000
 """For this long, a short poll goes on behind dead letters. It may meet more of them there."""
 
@@ -49,7 +48,7 @@ class LongPoll:
     _hung_up: bool = False
 
     def ask(self) -> None:
-        """Sends the next slice.
+        """Sends the next operation.
 
         The first receive with an attempt id does not wait: it may be a repetition, whose messages are in flight.
         """
@@ -58,11 +57,9 @@ class LongPoll:
         command, wait_ms = self.command, 0
         left_ms = self.until_ms - self.env.now.monotonic_ms
         if left_ms > 0 and not (command.again or (command.attempt_id and self._first)):
-            wait_ms = min(left_ms, LONG_POLL_SLICE_MS)
+            wait_ms = left_ms
         self._first = False
-        request = self.router.send(
-            self.shard, command, self._slice_ended, wait_ms=wait_ms, key=self.key, origin=self.origin
-        )
+        request = self.router.send(self.shard, command, self._ended, wait_ms=wait_ms, key=self.key, origin=self.origin)
         self._request = None if request.finished else request  # no reference cycle stays
 
     def hang_up(self) -> None:
@@ -71,7 +68,12 @@ class LongPoll:
         if self._request is not None:
             self.router.withdraw(self._request)
 
-    def _slice_ended(self, request: Request, verdict: Verdict, result: Result | None, summary: Summary | None) -> None:
+    def end_wait(self) -> None:
+        self.until_ms = min(self.until_ms, self.env.now.monotonic_ms)
+        if self._request is not None:
+            self.router.end_wait(self._request)
+
+    def _ended(self, request: Request, verdict: Verdict, result: Result | None, summary: Summary | None) -> None:
         self._request = None
         if isinstance(result, Batch):
             now_ms = self.env.now.monotonic_ms

@@ -8,6 +8,7 @@ import msgspec
 
 from distribution_manager.core.cluster.manager_messages import NO_ORIGIN, Origin, Verdict
 from distribution_manager.core.environment import NodeRoute
+from distribution_manager.core.limits import WAIT_GRID_MS_MAX, WAIT_GRID_SHARE
 from shadowq.now import Now
 from shadowq.protocol.commands import Command, Receive, Result, ShardKey, Summary
 from shadowq.protocol.saturation import Bottleneck
@@ -65,6 +66,12 @@ class Request(msgspec.Struct, eq=False):
     """Of the messages that such a receive has taken."""
     substitute: str | None = None
     """The shadow that the next receives should name as ``nearby``; "" for their region's own. None: no advice."""
+    slot: int = 0
+    """Its place while it waits for messages: see deadlines.py. 0: it is due."""
+    wait_was_ended: bool = False
+    """The manager that has its Forward was told to end its wait."""
+    parked: int = 0
+    """Its number in shard/waiting_receives.py."""
 
     @property
     def arrived_ms(self) -> int:
@@ -87,6 +94,12 @@ class Request(msgspec.Struct, eq=False):
         if not isinstance(command, Receive) or self.wait_until_ms > self.arrived_ms:
             return False
         return command.attempt_id != "" or bool(command.again)
+
+
+def on_grid(until_ms: int, now_ms: int) -> int:
+    """Rounds the end of a wait up. Waits that end together share a read-index round and a frame."""
+    step_ms = min(WAIT_GRID_MS_MAX, 1 << (max(1, (until_ms - now_ms) // WAIT_GRID_SHARE).bit_length() - 1))
+    return until_ms + -until_ms % step_ms
 
 
 def if_it_names_shards(summary: Summary | None) -> Summary | None:

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from itertools import takewhile
 from math import inf
 
 from distribution_manager.core.cluster.manager_messages import NO_ORIGIN, Forward, Origin, Reply, Verdict, Withdraw
@@ -18,15 +19,18 @@ from distribution_manager.core.cluster.records import ManagerProcess
 from distribution_manager.core.environment import Environment, ReplyTo
 from distribution_manager.core.failover.detours import Detours, direct_delay_ms
 from distribution_manager.core.limits import (
+    BRIEF_WAIT_MS,
     CONFIRM_RESULTS_MS,
     CONFIRMED_RESULT_BYTES_MIN,
     FORWARD_HOPS_MAX,
+    PINNED_RESULTS_MAX,
     REROUTE_INTERVAL_MS,
     UNREACHED_MS,
 )
 from distribution_manager.core.overload.admission import Admission
 from distribution_manager.core.overload.operation_costs import size_of
 from distribution_manager.core.queue_config.shard_layout import further_shards
+from distribution_manager.core.routing.deadlines import Deadlines
 from distribution_manager.core.routing.flow_control import FlowControl
 from distribution_manager.core.routing.nearby_replica import HEARD_MS, NearbyReplicas, catch_up_ms, delivery_timeout_ms
 from distribution_manager.core.routing.paced_retries import PacedRetries
@@ -71,6 +75,8 @@ class _ClientRequest(PacedRequest, kw_only=True):
     """Flow control has held it back from the start. It gets its final counter when it leaves."""
     is_answered: bool = False
     """By the nearby replica. Then it only waits for the owner's Reply, for the sake of flow control."""
+    pinned: int = 0
+    """How many later operations have ended with a result that replicas keep until this one has ended."""
 
     def finish(self, verdict: Verdict, result: Result | None = None, summary: Summary | None = None) -> None:
         if self.finished:
@@ -81,7 +87,7 @@ class _ClientRequest(PacedRequest, kw_only=True):
             self.router.wait(self, summary)
             return
         self.finished = True
-        self.router.ended(self)
+        self.router.ended(self, result)
         if type(result) is Batch and not self.is_answered:
             self.router.received(self, result)
         if self.path is not None:
@@ -130,6 +136,9 @@ class Router:
         self._nearby = NearbyReplicas(env)
         self.flow = FlowControl(env, admission, self._route, self.wait)
         self.detours = Detours(env)
+        self._deadlines = Deadlines()
+        self.wait_ended: Callable[[Request], None] = lambda _: None
+        """Tells this process's owner that a request is finished, or is not to wait for messages any longer."""
         self._retries = PacedRetries(env, self.reconsider)
         self._unlinked_ms: dict[str, int] = {}
         """Since when requests go through a node to each manager to which there is no link."""
@@ -180,6 +189,8 @@ class Router:
     ) -> Request:
         """Sends an operation under a new id. ``wait_ms``: how long a receive may wait at the shard's owner."""
         now = self._env.now
+        if wait_ms and type(command) is Receive and shard in self.flow.receive_sizes:
+            wait_ms = 0  # it is metered
         wait_until_ms = now.monotonic_ms + wait_ms
         counter = self._counter = self._counter + 1
         mine = self._mine.get(shard)
@@ -204,6 +215,7 @@ class Router:
             earlier_ms=self._earlier_ms,
         )
         mine[counter] = request
+        self._deadlines.add(request)
         self._measure(request)
         if self._admission.take_memory(request):
             self.flow.offer(request)
@@ -249,11 +261,24 @@ class Router:
         if request.size_bytes > self._env.links.largest_bytes:
             self._env.links.largest_bytes = request.size_bytes
 
-    def ended(self, request: _ClientRequest) -> None:
+    def ended(self, request: _ClientRequest, result: Result | None) -> None:
         """A request of this manager's own clients needs no answer any more."""
         if request.admitted_bytes:
             self._admission.release_memory(request)
         self._unlist(request)
+        self._deadlines.remove(request)
+        mine = self._mine.get(request.shard)
+        if mine and (request.size_bytes or (type(result) is Batch and result.messages)):
+            oldest = next(iter(mine.values()))
+            oldest.pinned += 1
+            if oldest.slot and oldest.pinned >= PINNED_RESULTS_MAX:
+                self._renew_waits(request.shard)
+
+    def _renew_waits(self, shard: ShardKey) -> None:
+        """Lets replicas forget the results behind old waits. Their clients go on waiting under new ids."""
+        before_ms = self._env.now.monotonic_ms - BRIEF_WAIT_MS
+        for request in list(takewhile(lambda one: one.arrived_ms <= before_ms, self._mine[shard].values())):
+            self.end_wait(request)
 
     def received(self, request: _ClientRequest, batch: Batch) -> None:
         if type(request.command) is not Receive:
@@ -281,6 +306,7 @@ class Router:
         if self.send(shard, Tick(), lambda *_: None).answered_below > self._unconfirmed[shard]:
             del self._unconfirmed[shard]
         else:
+            self._renew_waits(shard)
             self._env.later(CONFIRM_RESULTS_MS, lambda: self._confirm(shard))
 
     def hear_shards(self, request: Request, home: Summary) -> None:
@@ -296,6 +322,27 @@ class Router:
         if owner is not None and self._env.version >= versions.WITHDRAWALS:
             self._env.send_to_manager(request.route or request.forwarded_to, Withdraw(request.forwarded))
         request.finish(verdict)
+        self.wait_ended(request)
+
+    def end_wait(self, request: Request) -> None:
+        """The request waits no longer for messages. Unlike a withdrawn one, it gets those that it has just taken."""
+        if not self._stop_waiting(request):
+            return
+        if request.forwarded not in self._forwarded:
+            self.wait_ended(request)
+        elif self._env.version >= versions.WITHDRAWALS:
+            request.wait_was_ended = True
+            self._env.send_to_manager(request.route or request.forwarded_to, Withdraw(request.forwarded, "", True))
+
+    def _stop_waiting(self, request: Request) -> bool:
+        """Returns whether it was waiting. Its deadline moves up as well."""
+        early_ms = request.wait_until_ms - self._env.now.monotonic_ms
+        if early_ms <= 0 or request.finished:
+            return False
+        request.wait_until_ms -= early_ms
+        request.expires_ms -= early_ms
+        self._deadlines.make_due(request)
+        return True
 
     # --- other managers' requests ----------------------------------------------------------------------------------
 
@@ -325,6 +372,7 @@ class Router:
             router=self,
         )
         self._passing[connection, message.request] = request
+        self._deadlines.add(request)
         self._measure(request)
         if self._env.directory.is_deleted(request.shard):
             request.finish(Verdict.GONE)
@@ -340,14 +388,12 @@ class Router:
             self.turned_down.add(request.shard)
             request.finish(Verdict.NOT_OWNER)
 
-    def withdrawn(self, connection: ReplyTo, number: int) -> None:
-        """The other manager's client has hung up."""
-        request = self._passing.get((connection, number))
-        if request is not None:
-            self.withdraw(request)
+    def withdrawn(self, connection: ReplyTo, message: Withdraw) -> None:
+        if (request := self._passing.get((connection, message.request))) is not None:
+            (self.end_wait if message.only_wait else self.withdraw)(request)
 
     def askers_gone(self, has_ended: Callable[[ReplyTo], bool]) -> None:
-        """The other manager has died, with its clients' connections, or repeats its requests over another link."""
+        """The other manager is dead or silent, or repeats its requests over another link."""
         for (came_over, _), request in list(self._passing.items()):
             if has_ended(came_over) and isinstance(request.command, Receive):
                 self.withdraw(request, Verdict.RETRY)  # through a node, the answer may still arrive
@@ -361,6 +407,7 @@ class Router:
         if request.admitted_bytes:
             self._admission.release_memory(request, is_forwarded=True)
         self._passing.pop((request.connection, request.number), None)
+        self._deadlines.remove(request)
         if verdict is Verdict.NOT_OWNER:  # the asker would go on believing a hint that has come back to us
             self._env.directory.refute_hint(request.shard, self._env.me)
         epoch, owner = self._env.directory.epoch_and_owner(request.shard)
@@ -409,6 +456,8 @@ class Router:
         request.forwarded_ms = self._env.now.monotonic_ms
         self._forwarded[request.forwarded] = (request, owner)
         wait_ms = max(0, request.wait_until_ms - self._env.now.monotonic_ms)
+        if request.route or self._env.version < versions.WITHDRAWALS:
+            wait_ms = min(wait_ms, BRIEF_WAIT_MS)
         self._env.send_to_manager(
             request.route or request.forwarded_to,
             Forward(
@@ -472,24 +521,30 @@ class Router:
         if message.substitute is not None:
             self._nearby.advised(request.shard, message.substitute)
         if message.verdict is Verdict.NOT_OWNER:
-            self._env.directory.hint(request.shard, message.epoch, message.owner)
-            if request.forwarded_to == owner.manager:
-                self._disowned(request.shard, owner)
-                if message.owner != owner:
-                    self._env.directory.refute_hint(request.shard, owner)
-            else:  # the answer is that of a relay
-                self._found_no_way(request)
+            self._turned_away(request, owner, message)
         elif message.owner == owner or (message.owner and message.verdict in (Verdict.RETRY, _DONE)):
             self._env.directory.hint(request.shard, message.epoch, message.owner)  # it serves before etcd names it
         if message.verdict is _DONE and message.owner and message.owner.manager != request.forwarded_to:
             self.relayed_ms[request.shard] = self._env.now.monotonic_ms
-        if message.verdict is not Verdict.DELEGATED:
+        if message.verdict is Verdict.EXPIRED and request.wait_was_ended:
+            request.wait_was_ended = False
+            request.finish(Verdict.RETRY)  # release 0.4 has withdrawn it, and only its log knows the result
+        elif message.verdict is not Verdict.DELEGATED:
             request.finish(message.verdict, message.result, message.summary)
         elif type(request) is _ClientRequest and not request.is_answered:
             until_ms = self._env.now.monotonic_ms + catch_up_ms(self._env, request, message)
             self._env.later(delivery_timeout_ms(message), lambda: self._missed(request, until_ms))
         else:
             request.finish(_DONE)
+
+    def _turned_away(self, request: Request, owner: ManagerProcess, message: Reply) -> None:
+        self._env.directory.hint(request.shard, message.epoch, message.owner)
+        if request.forwarded_to == owner.manager:
+            self._disowned(request.shard, owner)
+            if message.owner != owner:
+                self._env.directory.refute_hint(request.shard, owner)
+        else:  # the answer is that of a relay
+            self._found_no_way(request)
 
     def _missed(self, request: Request, until_ms: int) -> None:
         if request.finished:
@@ -544,6 +599,7 @@ class Router:
         """The request waits here, and is routed again after REROUTE_INTERVAL_MS; with a ``backlog``, at once."""
         if request.path is not None:
             self.flow.leave(request.path, request, False)
+        self._stop_waiting(request)  # if no owner is found, its client hears of that after OPERATION_HOLD_MS
         self.flow.reroute(request.shard)
         if backlog is not None:
             self.flow.receive_sizes.hear_backlog(request.shard, backlog)
@@ -610,13 +666,18 @@ class Router:
 
     @property
     def is_busy(self) -> bool:
-        return bool(self._mine or self._unsent or self._passing)
+        """Whether any request is open that does not just wait for messages."""
+        return bool(self._deadlines.due)
 
     def has_overdue(self, shard: ShardKey, by_ms: int) -> bool:
         """Whether a request of our own clients is open so long after the end of its long poll or of its wait."""
         since_ms = self._env.now.monotonic_ms - by_ms
         mine = (one for listed in (self._mine, self._unsent) if shard in listed for one in listed[shard].values())
         return any(one.wait_until_ms + one.excused_ms - one.earlier_ms <= since_ms for one in mine)
+
+    def due_shards(self) -> list[ShardKey]:
+        """The shards with open requests that do not just wait for messages."""
+        return list(dict.fromkeys(request.shard for request in self._deadlines.due))
 
     def busy_shards(self) -> list[ShardKey]:
         """The shards with open requests."""
@@ -627,14 +688,13 @@ class Router:
         now_ms = self._env.now.monotonic_ms
         for refused in [one for shard, mine in self._own_requests() if self.refuses(shard) for one in mine.values()]:
             self.withdraw(refused)
-        everything = [*(one for _, mine in self._own_requests() for one in mine.values()), *self._passing.values()]
-        late = [request for request in everything if request.expires_ms <= now_ms]
-        for request in late:
+        self._deadlines.advance(now_ms)
+        for request in [request for request in self._deadlines.due if request.expires_ms <= now_ms]:
             if request.forwarded:
                 self._forwarded.pop(request.forwarded, None)
             request.finish(Verdict.EXPIRED)
         self._nearby.sweep()
-        self.flow.sweep(request for mine in self._mine.values() for request in mine.values())
+        self.flow.sweep(request for request in self._deadlines.due if type(request) is _ClientRequest)
         self.relayed_ms = {shard: at_ms for shard, at_ms in self.relayed_ms.items() if now_ms - at_ms < NO_PROGRESS_MS}
         self.lost_ms = {shard: at_ms for shard, at_ms in self.lost_ms.items() if now_ms - at_ms < REDIRECTS_MS}
         self._recalled = {number: entry for number, entry in self._recalled.items() if not entry[0].finished}

@@ -34,6 +34,7 @@ from distribution_manager.core.limits import (
     RESULT_BOUND_MS,
     TAKEOVER_RETRY_MS,
 )
+from distribution_manager.core.queue_config.shard_layout import further_shards
 from distribution_manager.core.routing.request import Request, if_it_names_shards
 from distribution_manager.core.shard.ack_latency import AckLatencies
 from distribution_manager.core.shard.async_acks import AsyncAcks
@@ -199,6 +200,10 @@ class Leader:
             self._sequencer.offer(request)
             self._env.sequence_soon(self.shard)
             return
+        self._env.flush_soon(self.shard)
+
+    def wait_ended(self, request: Request) -> None:
+        self._receives.wait_ended(request)
         self._env.flush_soon(self.shard)
 
     def drain(self) -> list[Request]:
@@ -510,7 +515,9 @@ class Leader:
             self._env.wake(self.shard, int(next_ms))
 
     def _attend_receives(self) -> None:
-        now_ms = self._sequencer.now_ms()
+        now_ms, summary = self._sequencer.now_ms(), self._receives.summary
+        if summary is not None and summary.states and further_shards(summary):
+            self._receives.end_waits(self._env.now.monotonic_ms)  # the answer tells their managers of the other shards
         for request in self._receives.admit(now_ms, self._sequencer.expected_messages):
             self._sequencer.offer(request)
         self.read_index.waiting += self._receives.give_up(self._env.now.monotonic_ms, now_ms)

@@ -1,6 +1,7 @@
 """Read-index rounds of all shards together: one message to each node serves every shard that needs a round.
 
-Model: a round has a number and a list of shards. Each shard's ReadIndex counts the answers.
+Model: a round has a number and a list of shards. Each shard's ReadIndex counts the answers. As in etcd, the next
+round gathers requests while one is under way. It waits for ROUND_GAP_MS_MAX at most, so no shard holds up the others.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from distribution_manager.core.environment import Environment
+from distribution_manager.core.limits import ROUND_GAP_MS_MAX
 from distribution_manager.core.shard.leader import Leader
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.limits import SILENCE_BOUND_MS
@@ -27,6 +29,8 @@ class ReadIndexRounds:
         self._number = 0
         self._rounds: dict[int, tuple[int, list[ShardKey]]] = {}
         """When each round began, and for which shards."""
+        self._next_ms = self._timer_ms = 0
+        """The next round begins no earlier than the first. The core is flushed at the second."""
 
     def want(self, shard: ShardKey) -> None:
         """The shard takes part in the next round."""
@@ -36,10 +40,16 @@ class ReadIndexRounds:
         """Begins a round, if any shard waits for one."""
         if not self._waiting:
             return
+        if self._env.now.monotonic_ms < self._next_ms:
+            if self._timer_ms != self._next_ms:
+                self._timer_ms = self._next_ms
+                self._env.timers.at(self._next_ms, lambda: None)
+            return
         leaders = [leader for shard in self._waiting if (leader := self._leader_of(shard)) is not None]
         self._waiting = {}
         self._number += 1
         now_ms = self._env.now.monotonic_ms
+        self._next_ms = now_ms + ROUND_GAP_MS_MAX
         self._rounds[self._number] = now_ms, [leader.shard for leader in leaders]
         while self._rounds[oldest := next(iter(self._rounds))][0] < now_ms - CONFIRM_KEPT_MS:
             del self._rounds[oldest]
@@ -61,3 +71,5 @@ class ReadIndexRounds:
                 leader.link_up(node)  # it has promised another token: its answer to a Fence says if we were replaced
             elif leader is not None:
                 leader.confirmed_read_index(message.round, node)
+                if message.round == self._number and not leader.read_index.under_way:
+                    self._next_ms = 0

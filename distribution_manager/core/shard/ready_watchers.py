@@ -1,6 +1,7 @@
 """Managers that wait at the owner to hear that messages are ready: the other end of sharding/receive_dispatcher.py.
 
-Model: a Watch is answered when a receive would probably find messages, or when it has waited long enough.
+Model: a Watch is answered when a receive would probably find messages, when the queue's shards change, or
+when it has waited long enough.
 Invariant: the answer is only a hint. It takes no messages, and no client is told "empty" because of it.
 """
 
@@ -15,7 +16,7 @@ from distribution_manager.core.routing.request import Request, if_it_names_shard
 from distribution_manager.core.shard.sequencer import Sequencer
 from distribution_manager.core.shard.traffic import Traffic
 from distribution_manager.core.shard.waiting_receives import WaitingReceives
-from shadowq.protocol.commands import Readiness
+from shadowq.protocol.commands import Readiness, ShardState
 
 
 class Watchers:
@@ -27,6 +28,7 @@ class Watchers:
         self._traffic = traffic
         self._far_ms = 0.0
         """From when on other regions are told of the ready messages; infinite while there are none."""
+        self._states: tuple[ShardState, ...] = ()
 
     def attend(self, *, has_quorum: bool) -> float:
         """Answers those that are due. Returns when to call it again at the latest, on the monotonic clock."""
@@ -39,9 +41,10 @@ class Watchers:
         else:
             self._far_ms = min(self._far_ms, now_ms + FAR_SIGNAL_DELAY_MS)
         waiting, self.waiting = self.waiting, []
+        has_new_shards, self._states = summary.states != self._states, summary.states
         for request in waiting:
             told = ready if request.region == self._env.region or now_ms >= self._far_ms else 0
-            if told or now_ms >= request.wait_until_ms:
+            if told or has_new_shards or now_ms >= request.wait_until_ms:
                 rate = self._traffic.rates(now_ms).messages
                 request.finish(
                     Verdict.DONE, Readiness(told, self._waited_ms(shard_ms), rate), if_it_names_shards(summary)

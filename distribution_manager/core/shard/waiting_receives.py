@@ -15,7 +15,7 @@ from math import inf
 
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.limits import ENTRY_PACE_MS, METERED_BACKLOG_BYTES
-from distribution_manager.core.routing.request import Request
+from distribution_manager.core.routing.request import Request, on_grid
 from shadowq.protocol.commands import Command, Receive, Send, Summary
 from shadowq.protocol.limits import KIB
 
@@ -49,7 +49,7 @@ class WaitingReceives:
         """(entry, by how much it changes the number of ready messages)."""
         self._ends: list[tuple[int, int]] = []
         """A heap of (until when a receive waits, its number). Some of these receives have left already."""
-        self._overdue: list[int] = []
+        self._overdue: dict[int, None] = {}
         """The numbers of receives that have waited long enough. They need only the next summary."""
 
     def park(self, request: Request, last_seq: int) -> None:
@@ -59,7 +59,20 @@ class WaitingReceives:
         else:
             self._metering.add(request.session)
         self.parked[self._number] = request, last_seq
-        heappush(self._ends, (request.wait_until_ms, self._number))
+        request.parked = self._number
+        heappush(self._ends, (on_grid(request.wait_until_ms, request.arrived_ms), self._number))
+
+    def wait_ended(self, request: Request) -> None:
+        """It is finished, or its wait has become shorter."""
+        if self.parked.get(request.parked, (None, 0))[0] is not request:
+            return
+        if request.finished:
+            del self.parked[request.parked]
+        else:
+            heappush(self._ends, (request.wait_until_ms, request.parked))
+
+    def end_waits(self, monotonic_ms: int) -> None:
+        self._ends = [(monotonic_ms, number) for number in self.parked]
 
     def sequenced(self, seq: int, commands: list[Command]) -> None:
         """An entry is under way, which will change the number of ready messages by about this much."""
@@ -122,8 +135,10 @@ class WaitingReceives:
             self._ends.clear()
             self._metering.clear()
         while self._ends and (self._ends[0][0] <= monotonic_ms or self._ends[0][1] not in self.parked):
-            self._overdue.append(heappop(self._ends)[1])
-        self._overdue = [number for number in self._overdue if number in self.parked]
+            self._overdue[heappop(self._ends)[1]] = None
+        if not self._overdue:
+            return []
+        self._overdue = {number: None for number in self._overdue if number in self.parked}
         if summary is None or summary.ready > 0 or 0 < summary.next_ready_ms <= now_ms:
             return []
         numbers = sorted(number for number in self._overdue if summary.seq >= self.parked[number][1])

@@ -71,6 +71,16 @@ class QueuePoll(Consumer):
         visit, self._visit = self._visit, None
         if visit is not None:
             visit.hang_up()
+        if self.waits_at is not None:
+            self.waits_at.remove(self)
+
+    def end_wait(self) -> None:
+        """It is answered as soon as a short poll would be."""
+        self.until_ms = min(self.until_ms, self._env.now.monotonic_ms)
+        if self._visit is not None:
+            self._visit.end_wait()
+        if self.waits_at is not None:
+            self.waits_at.wait_ended(self)
 
     def visit(self, shard: ShardKey, back: OnAnswer) -> None:
         self._visit = self._poll(shard, self._command, back, self.wanted)

@@ -21,17 +21,17 @@ from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import (
-    LONG_POLL_SLICE_MS,
     SHARD_LEAD_MAX_MS,
     SHARD_LOOK_MS,
     SHARD_SILENT_MS,
     SHARDS_WATCHED_MS,
 )
 from distribution_manager.core.queue_config.shard_layout import live_shards_with
-from distribution_manager.core.routing.request import Request
+from distribution_manager.core.routing.request import Request, on_grid
 from distribution_manager.core.routing.router import OnAnswer, Router
 from distribution_manager.core.sharding.send_routing import distance
 from shadowq.protocol.commands import Batch, Readiness, Refusal, Refused, Result, ShardKey, Summary, Watch
+from shadowq.protocol.limits import WAIT_MS_MAX
 
 NOTHING = Batch([])
 _OVER_LIMIT = Refused(Refusal.OVER_LIMIT)
@@ -47,7 +47,8 @@ class Consumer(ABC):
     until_ms: int
     wanted: Callable[[], bool]
     ended = False
-    has_timer = False
+    waits_at: Dispatcher | None = None
+    ends_ms = 0
     ticket = 0
     last_result: Result | None = None
 
@@ -109,8 +110,9 @@ class Dispatcher:
         self._tickets = self._turns = self._steps_due = 0
         self._began_ms = self._used_ms = env.now.monotonic_ms
         self._confirmation: Request | None = None
-        self._stopped = False
-        env.later(SHARD_LOOK_MS, self._look)
+        self._ends: dict[int, dict[Consumer, None]] = {}
+        """The consumers that may still wait, by the time of their timer."""
+        self._stopped = self._looks = False
 
     def _follow(self, queue: QueueMetadata) -> None:
         known, self._queue = {shard.key: shard for shard in self._shards}, queue
@@ -123,7 +125,7 @@ class Dispatcher:
     def add(self, consumer: Consumer) -> None:
         """One that comes back from a visit is the first again."""
         self._used_ms = self._env.now.monotonic_ms
-        self._waiting[consumer] = None
+        self._waiting[consumer], consumer.waits_at = None, self
         self._waiting.move_to_end(consumer, last=consumer.last_result is None)
         self._note_if_overdue(consumer)
         self._advance()
@@ -138,34 +140,47 @@ class Dispatcher:
             self._overdue[consumer] = None
 
     def _set_timer(self, consumer: Consumer) -> None:
-        if consumer in self._waiting and not (consumer.ticket or consumer.has_timer):
-            consumer.has_timer = True
-            left_ms = consumer.until_ms - self._env.now.monotonic_ms
-            self._env.later(min(left_ms, LONG_POLL_SLICE_MS), partial(self._timer_ended, consumer))
+        if consumer.waits_at is self and not consumer.ticket:
+            now_ms = self._env.now.monotonic_ms
+            consumer.ends_ms = ends_ms = on_grid(consumer.until_ms, now_ms)
+            if ends_ms not in self._ends:
+                self._env.later(ends_ms - now_ms, partial(self._timer_ended, ends_ms))
+            self._ends.setdefault(ends_ms, {})[consumer] = None
 
-    def _timer_ended(self, consumer: Consumer) -> None:
-        consumer.has_timer = False
-        if consumer.ended:
-            self._remove(consumer)
-        elif consumer in self._waiting and not consumer.ticket:
+    def _timer_ended(self, ends_ms: int) -> None:
+        if consumers := self._ends.pop(ends_ms):
+            for consumer in consumers:
+                self._note_if_overdue(consumer)
+            self._advance()
+
+    def wait_ended(self, consumer: Consumer) -> None:
+        if not consumer.ticket:
+            self._ends.get(consumer.ends_ms, {}).pop(consumer, None)
             self._note_if_overdue(consumer)
-            self._set_timer(consumer)
-            if consumer.ticket:
-                self._advance()
+            self._advance()
 
-    def _remove(self, consumer: Consumer) -> Consumer:
+    def remove(self, consumer: Consumer) -> Consumer:
+        consumer.waits_at = None
         self._waiting.pop(consumer, None)
         self._overdue.pop(consumer, None)
+        self._ends.get(consumer.ends_ms, {}).pop(consumer, None)
+        if not self._waiting:
+            self.look_soon()
         return consumer
 
     # --- steps -----------------------------------------------------------------------------------------------------
 
+    def look_soon(self) -> None:
+        if not (self._looks or self._stopped):
+            self._looks = True
+            self._env.later(SHARD_LOOK_MS, self._look)
+
     def _look(self) -> None:
+        self._looks = False
         if not self._waiting and self._env.now.monotonic_ms - self._used_ms >= SHARDS_WATCHED_MS:
             self._stopped = True
             del self._dispatchers.by_queue[self._queue.queue_id]
             return
-        self._env.later(SHARD_LOOK_MS, self._look)
         for shard in self._shards:
             was_in_reach = shard.distance < inf
             shard.rests, shard.distance = False, distance(self._env, shard.key)
@@ -191,7 +206,7 @@ class Dispatcher:
         self._answer_empty()
         in_vain = bool(self._overdue) and next(iter(self._overdue)).last_result is not None
         while self._waiting and (chosen := self._choose()) is not None:
-            consumer = self._remove(next(iter(self._waiting)))
+            consumer = self.remove(next(iter(self._waiting)))
             if not consumer.ended:
                 self._send(consumer, chosen)
         for shard in self._shards:
@@ -199,6 +214,8 @@ class Dispatcher:
                 self._watch(shard)
                 if (self._overdue or in_vain) and shard.confirmed < self._tickets:
                     self._ask_to_confirm(shard)
+        if not self._waiting or any(one.ready > 0 or one.rests or one.silent_ms < inf for one in self._shards):
+            self.look_soon()  # otherwise each shard has a Watch, whose answer brings the next step
 
     # --- visits ----------------------------------------------------------------------------------------------------
 
@@ -251,7 +268,7 @@ class Dispatcher:
     def _watch(self, shard: _Shard) -> None:
         if not (shard.watched or shard.rests):
             shard.watched = True
-            wait_ms = 0 if shard.ready > 0 or shard.heard_ms == -inf else LONG_POLL_SLICE_MS
+            wait_ms = 0 if shard.ready > 0 or shard.heard_ms == -inf else WAIT_MS_MAX
             self._router.send(shard.key, Watch(), partial(self._signalled, shard), wait_ms=wait_ms)
 
     def _signalled(
@@ -288,7 +305,7 @@ class Dispatcher:
         hopeless = verdict is Verdict.GONE or all(self._router.refuses(one.key) for one in self._shards)
         if hopeless or not self._answering():
             for consumer in list(self._waiting if hopeless else self._overdue):
-                self._remove(consumer).end(request, verdict, None)
+                self.remove(consumer).end(request, verdict, None)
 
     def _answering(self) -> list[_Shard]:
         return [shard for shard in self._shards if self._env.now.monotonic_ms < shard.silent_ms]
@@ -298,4 +315,4 @@ class Dispatcher:
             return
         confirmed = min((shard.confirmed for shard in self._answering()), default=0)
         while self._overdue and (consumer := next(iter(self._overdue))).ticket <= confirmed:
-            self._remove(consumer).end(self._confirmation, Verdict.DONE, consumer.last_result or NOTHING)
+            self.remove(consumer).end(self._confirmation, Verdict.DONE, consumer.last_result or NOTHING)

@@ -17,9 +17,9 @@ from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
 from distribution_manager.core.cluster.records import QueueMetadata
-from distribution_manager.core.limits import LONG_POLL_SLICE_MS
 from distribution_manager.core.overload.fair_queue import RECEIVES
 from distribution_manager.core.queue_config.queue_attributes import redrive_policy
+from distribution_manager.driver import Wait
 from distribution_manager.frontends.calls.callers import Call, Caller
 from distribution_manager.frontends.calls.errors import RETRY_AFTER_S, CallError, Code, check_range, invalid
 from distribution_manager.frontends.calls.watching import check_name
@@ -31,7 +31,7 @@ from distribution_manager.queues.errors import InvalidMessageError
 from distribution_manager.queues.message_validation import content_bytes
 from distribution_manager.queues.retry_headers import NO_INVOCATION, Invocation
 from shadowq import v1
-from shadowq.protocol.limits import BATCH_MESSAGES_MAX
+from shadowq.protocol.limits import BATCH_MESSAGES_MAX, WAIT_MS_MAX
 from shadowq.v1 import tasks_pb2 as pb
 
 UNSENT_BYTES_MAX = v1.MESSAGE_BYTES_MAX // 2
@@ -41,6 +41,8 @@ REPORTING_BYTES_MAX = v1.MESSAGE_BYTES_MAX
 DROP_INTERVAL_S = 5.0
 RECALL_FIRST_S = 0.5
 """So long at most, new receives wait for recalls, whose tasks need the worker's room."""
+FULL_WAIT_S = 1.0
+"""A worker that has no room keeps its waiting receives for this long. It often has room again at once."""
 SEARCHES_MAX = 8
 """Of a stream, so many recall at one time: each up to RECEIVES_MAX receives of one queue."""
 RECEIPT_CHARACTERS_MAX = 1024
@@ -85,6 +87,8 @@ class WorkStream:
         self._recalls_first = False
         self._owes_recalled = False
         self._error: CallError | None = None
+        self._waits: set[Wait] = set()
+        self._full_timer: asyncio.TimerHandle | None = None
 
     async def run(self, first: pb.WorkRequest) -> None:
         """Raises CallError."""
@@ -104,6 +108,7 @@ class WorkStream:
     def end(self, error: CallError | None = None) -> None:
         """Ends the stream once all that is under way has reached the worker."""
         self._ending, self._error = True, self._error or error
+        self._end_waits()
         self._changed.set()
 
     async def _open(self, first: pb.WorkRequest) -> None:
@@ -179,15 +184,30 @@ class WorkStream:
         return self._demand.at_rest and not self._searches
 
     def _begin_receives(self) -> None:
-        if not (self._stopping or self._ending or self._recalls_first) and self._unsent_bytes < UNSENT_BYTES_MAX:
+        has_room = self._unsent_bytes < UNSENT_BYTES_MAX
+        if self._stopping or self._ending:
+            self._end_waits()
+        elif has_room and not self._recalls_first:
             for receive in self._demand.receives():
-                self._calls.create_task(self._receive(receive))
+                self._waits.add(wait := Wait())
+                self._calls.create_task(self._receive(receive, wait))
+        if has_room and self._demand.wanted > 0:
+            if self._full_timer is not None:
+                self._full_timer.cancel()
+                self._full_timer = None
+        elif self._waits and self._full_timer is None:
+            self._full_timer = asyncio.get_running_loop().call_later(FULL_WAIT_S, self._end_waits)
 
-    async def _receive(self, receive: Receive) -> None:
+    def _end_waits(self) -> None:
+        """A receive is never cancelled: that could strand what it has just taken."""
+        while self._waits:
+            self._waits.pop().end()
+
+    async def _receive(self, receive: Receive, wait: Wait) -> None:
         tasks: list[pb.Task] = []
         lease_s = self._lease_ms / 1000
         try:
-            tasks = await self._tasks_of(receive)
+            tasks = await self._tasks_of(receive, wait)
             self._unreachable.discard(receive.source)
         except CallError as error:
             if error.code is Code.UNAVAILABLE:
@@ -196,6 +216,7 @@ class WorkStream:
                 self.end(error)
             else:
                 await asyncio.sleep(RETRY_AFTER_S[error.code])
+        self._waits.discard(wait)
         if self._id:
             for task in tasks:
                 task.receive, task.partial = receive.number, task is not tasks[-1]
@@ -208,8 +229,7 @@ class WorkStream:
             self._unsent_bytes += size
         self._changed.set()
 
-    async def _tasks_of(self, receive: Receive) -> list[pb.Task]:
-        """It waits briefly, so that it never has to be cancelled: that could strand what it has just taken."""
+    async def _tasks_of(self, receive: Receive, wait: Wait) -> list[pb.Task]:
         with self._caller.call("ReceiveMessage") as call:
             key = self._caller.principal.access_key_id
             queue = await call.queue(receive.source.queue)
@@ -219,11 +239,11 @@ class WorkStream:
                 queue,
                 stream_recovery.invocation(key, self._id, receive.number) if self._id else NO_INVOCATION,
                 tasks=receive.tasks,
-                wait_ms=LONG_POLL_SLICE_MS if receive.waits else 0,
+                wait=wait if receive.waits else None,
             )
 
     async def _call_queue(
-        self, call: Call, queue: QueueMetadata, invocation: Invocation, *, tasks: int, wait_ms: int = 0
+        self, call: Call, queue: QueueMetadata, invocation: Invocation, *, tasks: int, wait: Wait | None = None
     ) -> list[pb.Task]:
         """``tasks``: how many new ones."""
         gate = self._caller.gate
@@ -232,7 +252,8 @@ class WorkStream:
             self._caller.principal,
             max_messages=tasks or 1,
             visibility_timeout_ms=self._lease_ms,
-            wait_ms=wait_ms,
+            wait_ms=0 if wait is None else WAIT_MS_MAX,
+            wait=wait,
             client=self._worker,
             conditions=self._caller.conditions,
             invocation=invocation,

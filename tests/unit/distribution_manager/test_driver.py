@@ -90,12 +90,14 @@ async def test_a_driver_that_is_closed_has_not_failed(driver: ManagerDriver) -> 
 async def test_long_polls_end_when_the_manager_stops(driver: ManagerDriver, monkeypatch: pytest.MonkeyPatch) -> None:
     """Their clients get an answer. Otherwise the receive would go on without them, and take messages."""
     calls: list[Any] = []
-    monkeypatch.setattr(driver.core, "receive", lambda *arguments, key, origin: calls.append(arguments))
+    poll = Mock(ended=False)
+    monkeypatch.setattr(driver.core, "receive", lambda *arguments, key, origin: calls.append(arguments) or poll)
     future = driver.receive("q/0", Receive(1), 20_000)
     ((*_, answered, wanted),) = calls
     assert wanted()
-    driver.stopping = True
+    driver.end_long_polls()
     assert not wanted()
+    poll.end_wait.assert_called_once()
     answered(Mock(origin=NO_ORIGIN), Verdict.DONE, Batch([]), None)
     assert (await future).result == Batch([])
 

@@ -8,7 +8,7 @@ from distribution_manager.core.routing.paced_retries import AT_ONCE_MAX, REORDER
 def paced(shards):
     """A shard's name is the time at which its request arrived."""
     timers, retried = [], []
-    waiting = {shard: [SimpleNamespace(arrived_ms=shard)] for shard in reversed(range(shards))}
+    waiting = {shard: [SimpleNamespace(wait_until_ms=shard)] for shard in reversed(range(shards))}
     retries = PacedRetries(SimpleNamespace(later=lambda _, step: timers.append(step)), retried.append)
     retries.add(waiting)
     return retries, waiting, timers, retried

@@ -11,7 +11,6 @@ from distribution_manager.core.limits import (
     COMMIT_NOTICE_MS,
     CONFIRM_RESULTS_MS,
     CONFIRMED_RESULT_BYTES_MIN,
-    LONG_POLL_SLICE_MS,
     SWEEP_INTERVAL_MS,
     WAITING_PER_SHARD_BYTES_MAX,
 )
@@ -170,11 +169,11 @@ def test_one_managers_wrong_clock_expires_no_request() -> None:
 # --- receives ------------------------------------------------------------------------------------------------------
 
 
-def test_a_receive_waits_for_a_message_through_several_slices() -> None:
+def test_a_receive_waits_for_a_message() -> None:
     world = World(managers=2)
     world.ask(Receive())
-    answers = world.submit(Receive(), wait_ms=3 * LONG_POLL_SLICE_MS, manager="m2")
-    world.run(2 * LONG_POLL_SLICE_MS + 500)
+    answers = world.submit(Receive(), wait_ms=3_000, manager="m2")
+    world.run(2_500)
     assert answers == []
     world.ask(SEND)
     world.run(50)

@@ -92,10 +92,10 @@ def test_an_empty_answer_needs_a_summary_as_new_as_the_request(receives: Waiting
 
 def test_a_receive_waits_for_its_full_wait_time(receives: WaitingReceives) -> None:
     receives.learn(summary(1, ready=0))
-    receives.park(receive(wait_ms=300), 1)
-    assert receives.give_up(299, 299) == []
-    assert receives.next_ms(0, 0) == 300
-    assert len(receives.give_up(300, 300)) == 1
+    receives.park(receive(wait_ms=320), 1)
+    assert receives.give_up(319, 319) == []
+    assert receives.next_ms(0, 0) == 320
+    assert len(receives.give_up(320, 320)) == 1
 
 
 def test_finished_receives_are_forgotten(receives: WaitingReceives) -> None:

@@ -1,0 +1,67 @@
+"""Ends the long polls whose key or policy no longer allows them.
+
+Model: polls are grouped by principal and queue. Once a second, each group compares its key and its queue's record with
+those of its last check. Only after a change are its polls checked one by one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Callable
+from contextvars import Context
+from dataclasses import dataclass, field
+
+from distribution_manager.access.principals import Principal
+from distribution_manager.core.cluster.records import QueueMetadata
+from distribution_manager.driver import Wait
+from shadowq.protocol.errors import RejectedError
+
+CHECK_INTERVAL_S = 1.0
+_DEPENDS_ON_TIME = re.compile(r"aws:(current|epoch)time|\\u", re.IGNORECASE)
+"""JSON may also spell a condition key with escapes."""
+
+Refusal = Callable[[], RejectedError | None]
+
+
+@dataclass(slots=True)
+class _Group:
+    polls: dict[Wait, Refusal] = field(default_factory=dict)
+    checked: tuple[Principal, QueueMetadata | None] | None = None
+
+
+class WaitingPermissions:
+    def __init__(self, queue_named: Callable[[str], QueueMetadata | None]) -> None:
+        self._queue_named = queue_named
+        self._groups: dict[tuple[Principal, str], _Group] = {}
+        """The timer is set exactly while this has a group."""
+
+    def add(self, principal: Principal, queue: str, wait: Wait, refusal: Refusal) -> None:
+        if not self._groups:
+            self._check_later()
+        group = self._groups.get((principal, queue)) or self._groups.setdefault((principal, queue), _Group())
+        group.polls[wait] = refusal
+
+    def remove(self, principal: Principal, queue: str, wait: Wait) -> None:
+        del self._groups[principal, queue].polls[wait]
+
+    def _check_later(self) -> None:
+        asyncio.get_running_loop().call_later(CHECK_INTERVAL_S, self._check, context=Context())
+
+    def _check(self) -> None:
+        self._groups = {key: group for key, group in self._groups.items() if group.polls}
+        if self._groups:
+            self._check_later()
+        for (principal, name), group in list(self._groups.items()):
+            before, group.checked = group.checked, self._basis(principal, name)
+            if group.checked is None or group.checked != before:
+                for wait in [wait for wait, refusal in group.polls.items() if refusal()]:
+                    wait.end()
+
+    def _basis(self, principal: Principal, name: str) -> tuple[Principal, QueueMetadata | None] | None:
+        """All that the decision depends on, apart from the request. None: it may change at any time."""
+        try:
+            latest, queue = principal.latest(), self._queue_named(name)
+        except RejectedError:
+            return None
+        return None if queue and _DEPENDS_ON_TIME.search(queue.attributes.get("Policy", "")) else (latest, queue)
