@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import json
 import secrets
 from pathlib import Path
@@ -10,6 +11,9 @@ from benchmarks.harness.spawning import HOST
 from shadowq.contrib.sqs_client import Address
 from shadowq.net.certificates import client_tls
 from shadowq_tools.production.authority import Authority
+
+KEY_EXCHANGE = "prime256v1"
+"""Clients ask for P-256. Otherwise the host's OpenSSL would choose, and P-384 costs several times as much."""
 
 
 class Credentials:
@@ -26,6 +30,13 @@ class Credentials:
         self.access_keys.touch(0o600)
         self.access_keys.write_text(json.dumps([record]), encoding="ascii")
 
+    def of_host(self, host: str) -> Credentials:
+        """Returns these credentials with a certificate for another host, from the same authority."""
+        other = copy.copy(self)
+        other.certificate, other.key = self.ca.with_name(f"{host}.crt"), self.ca.with_name(f"{host}.key")
+        self._authority.certify(other.certificate, host)
+        return other
+
     def manager_settings(self, host: str = HOST) -> list[str]:
         """Clients need TLS and a signature, and all links have mutual TLS."""
         links = [f"link-{one}" for one in self._links(host)]
@@ -39,6 +50,5 @@ class Credentials:
         return [*self._identity(host), f"tls-ca={self.ca}", "tls-mode=prefer"]
 
     def _identity(self, host: str) -> list[str]:
-        certificate = self.ca.with_name(f"{host}.crt")
-        self._authority.certify(certificate, host)
-        return [f"tls-cert={certificate}", f"tls-key={certificate.with_suffix('.key')}"]
+        files = self.of_host(host)
+        return [f"tls-cert={files.certificate}", f"tls-key={files.key}"]

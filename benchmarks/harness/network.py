@@ -106,10 +106,16 @@ def raise_priority(niceness: int) -> None:
 
 
 class Network:
-    """Within ``with``, the calling thread and the threads that it starts are at OBSERVER. Entering raises Absent."""
+    """Within ``with``, the calling thread and the threads that it starts are at OBSERVER. Entering raises Absent.
 
-    def __init__(self, mtu: int = 1500) -> None:
+    With ``tick_s``, the carrier wakes once per tick and not twice per packet, which takes far less CPU time. A packet
+    is then up to a tick early or late, and on time on average.
+    """
+
+    def __init__(self, mtu: int = 1500, round_trip_ms: Mapping[Way, int] = ROUND_TRIP_MS, tick_s: float = 0.0) -> None:
         self._mtu = mtu
+        self._round_trip_ms = round_trip_ms
+        self._tick_s = tick_s
 
     def __enter__(self) -> Self:
         if sys.platform != "linux" or os.geteuid() != 0:
@@ -130,6 +136,7 @@ class Network:
             self._bytes_per_s = multiprocessing.RawArray("d", [math.inf] * len(WAYS))
             carrier = multiprocessing.get_context("fork").Process(target=self._carry, args=(devices,))
             carrier.start()
+            self.carrier_pid = carrier.pid or 0
             self._stack.callback(carrier.join)
             self._stack.callback(carrier.kill)
             self._stack = stack.pop_all()
@@ -173,7 +180,7 @@ class Network:
         _checked(_libc.unshare(_CLONE_NEWNET))
         self._stack.callback(_libc.setns, home, _CLONE_NEWNET)
         self._namespaces[site] = self._open("/proc/thread-self/ns/net", os.O_RDONLY)
-        device = self._open("/dev/net/tun", os.O_RDWR)
+        device = self._open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
         fcntl.ioctl(device, _TUNSETIFF, struct.pack("16sH22x", b"wan", _TUN_WITHOUT_HEADER))
         steps = (
             f"addr add {ADDRESS[site]}/29 dev wan\n"
@@ -187,7 +194,8 @@ class Network:
         raise_priority(-20)  # a real network does not wait for the servers' cores
         routes: dict[tuple[int, bytes], tuple[int, float, int | None]] = {}
         for (entrance, source), (outlet, target) in itertools.permutations(devices.items(), 2):
-            delay_s = ROUND_TRIP_MS.get((source, target), ROUND_TRIP_MS.get((target, source), 0)) / 2000
+            trip_ms = self._round_trip_ms.get((source, target), self._round_trip_ms.get((target, source), 0))
+            delay_s = trip_ms / 2000 - self._tick_s  # Reading and writing are each half a tick late on average.
             way = WAYS.index((source, target)) if (source, target) in WAYS else None
             routes[entrance, socket.inet_aton(ADDRESS[target])] = outlet, delay_s, way
         under_way: list[tuple[float, int, int, bytes]] = []
@@ -195,8 +203,7 @@ class Network:
         busy_until_s = [0.0] * len(WAYS)
         while True:
             wait_s = max(0.0, under_way[0][0] - time.monotonic()) if under_way else None
-            for entrance in select.select(devices, (), (), wait_s)[0]:
-                packet = os.read(entrance, PACKET_BYTES_MAX)
+            for entrance, packet in self._arrivals(devices, wait_s):
                 if packet[0] >> 4 == 4 and (route := routes.get((entrance, packet[16:20]))):
                     outlet, delay_s, way = route
                     sent_s = time.monotonic()
@@ -214,6 +221,18 @@ class Network:
             while under_way and under_way[0][0] <= time.monotonic():
                 _, _, outlet, packet = heapq.heappop(under_way)
                 os.write(outlet, packet)
+
+    def _arrivals(self, devices: Collection[int], wait_s: float | None) -> Iterator[tuple[int, bytes]]:
+        """Waits for packets, or for the next tick. Yields each packet with its device."""
+        if not self._tick_s:
+            for device in select.select(devices, (), (), wait_s)[0]:
+                yield device, os.read(device, PACKET_BYTES_MAX)
+            return
+        time.sleep(self._tick_s - time.monotonic() % self._tick_s)
+        for device in select.select(devices, (), (), 0)[0]:
+            with contextlib.suppress(BlockingIOError):
+                while True:
+                    yield device, os.read(device, PACKET_BYTES_MAX)
 
 
 class Processes:

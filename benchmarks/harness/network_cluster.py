@@ -92,6 +92,16 @@ def addresses(port: int) -> list[str]:
     return [f"{ADDRESS[region]}:{port}" for region in REGIONS]
 
 
+def require_servers(admins: Mapping[str, AdminClient]) -> None:
+    """Returns only if each region's manager is ready, and reaches all of ShadowQ's managers and nodes."""
+    for region, admin in admins.items():
+        seen = admin.get("/admin/status", {"queue": "none"})
+        up = [one["name"] for one in seen["managers"] + seen["nodes"] if one["state"] == "up"]
+        if len(up) < 2 * len(REGIONS):
+            raise NotYet(f"manager-{region} reaches only {up}")
+        admin.get_bytes("/readyz")
+
+
 class ShadowQ:
     name = "ShadowQ"
     client = "sqs"
@@ -135,12 +145,7 @@ class ShadowQ:
 
     def require_whole(self) -> None:
         self._etcd_leader()
-        for region, admin in self._admins.items():
-            seen = admin.get("/admin/status", {"queue": "none"})
-            up = [one["name"] for one in seen["managers"] + seen["nodes"] if one["state"] == "up"]
-            if len(up) < 2 * len(REGIONS):
-                raise NotYet(f"manager-{region} reaches only {up}")
-            admin.get_bytes("/readyz")
+        require_servers(self._admins)
 
     def create(self, queues: Mapping[str, str]) -> None:
         async def create_all() -> None:

@@ -13,9 +13,10 @@ from collections.abc import Awaitable, Callable, Mapping
 from operator import methodcaller
 from typing import Any
 
+from benchmarks.harness.credentials import Credentials
 from benchmarks.harness.network import ADDRESS, REGIONS, Processes
 from benchmarks.harness.network_cluster import LAG_ENTRIES_MAX, NotYet
-from benchmarks.harness.peers import NATS_CONFIG, RABBIT_BIN, RABBIT_CONFIG
+from benchmarks.harness.peers import NATS_CONFIG, NATS_TLS, RABBIT_BIN, RABBIT_CONFIG, RABBIT_TLS, erlang_tls
 from benchmarks.harness.spawning import Absent, installed_program, wait_for
 
 NATS_PORT, NATS_ROUTE_PORT, AMQP_PORT, EPMD_PORT = 4222, 6222, 5672, 4369
@@ -34,6 +35,8 @@ class Nats:
     name = "NATS R3"
     client = "nats"
     fault_s = 15.0
+    credentials: Credentials | None = None
+    """If set before the start, clients use TLS, and routes mutual TLS."""
 
     def __init__(self, processes: Processes) -> None:
         _require("nats-py")
@@ -50,7 +53,8 @@ class Nats:
         store = self._processes.folder / f"nats-{region}"
         settings = {"host": ADDRESS[region], "port": NATS_PORT, "route": NATS_ROUTE_PORT, "routes": routes}
         config = store.with_suffix(".conf")
-        config.write_text(NATS_CONFIG.format(number=region, store=store, tls="", **settings), encoding="utf-8")
+        tls = NATS_TLS.format(files=self.credentials.of_host(ADDRESS[region])) if self.credentials else ""
+        config.write_text(NATS_CONFIG.format(number=region, store=store, tls=tls, **settings), encoding="utf-8")
         self._processes.start(region, "nats", [self._program, "-c", config])
 
     def require_whole(self) -> None:
@@ -87,17 +91,20 @@ class Nats:
             raise NotYet(f"not all replicas are current: {group}")
         return str(group["leader"])
 
-    def _ask(self, region: str, subject: str, request: object = None) -> Any:
+    async def _connect(self, region: str) -> Any:
         import nats  # noqa: PLC0415 - a bench-only dependency
 
         async def ignore(_: Exception) -> None:
             """The library would log each failed attempt to connect."""
 
+        tls = self.credentials.client_tls if self.credentials else None
+        return await nats.connect(f"nats://{ADDRESS[region]}:{NATS_PORT}", error_cb=ignore, tls=tls)
+
+    def _ask(self, region: str, subject: str, request: object = None) -> Any:
         async def ask() -> Any:
-            async with asyncio.timeout(5):
-                async with await nats.connect(f"nats://{ADDRESS[region]}:{NATS_PORT}", error_cb=ignore) as connection:
-                    body = b"" if request is None else json.dumps(request).encode()
-                    return json.loads((await connection.request(f"$JS.API.{subject}", body, timeout=3)).data)
+            async with asyncio.timeout(5), await self._connect(region) as connection:
+                body = b"" if request is None else json.dumps(request).encode()
+                return json.loads((await connection.request(f"$JS.API.{subject}", body, timeout=3)).data)
 
         if "error" in (answer := asyncio.run(ask())):
             raise NotYet(f"{subject}: {answer['error']}")
@@ -108,6 +115,8 @@ class Rabbit:
     name = "RabbitMQ quorum"
     client = "rabbit"
     fault_s = 25.0
+    credentials: Credentials | None = None
+    """If set before the start, clients use TLS, and the links between nodes mutual TLS."""
 
     def __init__(self, processes: Processes) -> None:
         _require("aio-pika")
@@ -120,10 +129,16 @@ class Rabbit:
         (self._home / ".erlang.cookie").touch(0o600)
         (self._home / ".erlang.cookie").write_text("benchmark", encoding="ascii")
         (self._home / "plugins").write_text("[].", encoding="ascii")
+        hosts = (f'{{host, {{{ADDRESS[one].replace(".", ",")}}}, ["{_host(one)}"]}}.\n' for one in REGIONS)
+        (self._home / "inetrc").write_text("".join(hosts) + "{lookup, [file, native]}.\n", encoding="ascii")
 
     def start(self, region: str) -> None:
         nodes = (f"cluster_formation.classic_config.nodes.{n} = {_node(one)}" for n, one in enumerate(REGIONS, 1))
-        config = RABBIT_CONFIG.format(transport="tcp", host=ADDRESS[region], port=AMQP_PORT, nodes="\n".join(nodes))
+        files = self.credentials.of_host(ADDRESS[region]) if self.credentials else None
+        template, transport = (RABBIT_CONFIG + RABBIT_TLS, "ssl") if files else (RABBIT_CONFIG, "tcp")
+        config = template.format(
+            transport=transport, host=ADDRESS[region], port=AMQP_PORT, nodes="\n".join(nodes), files=files
+        )
         config += "cluster_formation.discovery_retry_limit = 1\n"  # the first node need not wait for the others
         (self._home / f"{region}.conf").write_text(config, encoding="utf-8")
         self._processes.start(region, "epmd", [shutil.which("epmd")])
@@ -136,7 +151,7 @@ class Rabbit:
             """A node listens only when it has started."""
 
         for region in REGIONS:
-            _with_channel(region, nothing)
+            self._with_channel(region, nothing)
         running, version = self._evaluate("{length(rabbit_nodes:all_running()), rabbit_misc:version()}.").split(",")
         if running != "{3":
             raise NotYet("not all nodes are in the cluster")
@@ -145,7 +160,7 @@ class Rabbit:
     def create(self, queues: Mapping[str, str]) -> None:
         arguments = {"x-queue-type": "quorum", "x-quorum-initial-group-size": len(REGIONS)}
         for name, home in queues.items():
-            _with_channel(home, methodcaller("declare_queue", name, durable=True, arguments=arguments))
+            self._with_channel(home, methodcaller("declare_queue", name, durable=True, arguments=arguments))
         self._queues = queues
 
     def require_leaders(self) -> None:
@@ -172,9 +187,26 @@ class Rabbit:
             raise NotYet(f"rabbitmqctl: {done.stdout} {done.stderr}")
         return "".join(done.stdout.split())
 
+    async def _connect(self, region: str) -> Any:
+        import aio_pika  # noqa: PLC0415 - a bench-only dependency
+
+        if self.credentials is None:
+            return await aio_pika.connect(amqp_url(region))
+        url = amqp_url(region).replace("amqp:", "amqps:")
+        return await aio_pika.connect(url, ssl_context=self.credentials.client_tls)
+
+    def _with_channel(self, region: str, work: Callable[[Any], Awaitable[object]]) -> None:
+        async def run() -> None:
+            async with asyncio.timeout(COMMAND_TIMEOUT_S), await self._connect(region) as connection:
+                await work(await connection.channel())
+
+        asyncio.run(run())
+
     def _environment(self, region: str) -> dict[str, str]:
+        links = erlang_tls(self.credentials.of_host(_host(region))) if self.credentials else ""
         return {
             "HOME": str(self._home),
+            "ERL_INETRC": str(self._home / "inetrc"),
             "RUNNING_UNDER_SYSTEMD": "true",  # the start script replaces itself by the server
             "RABBITMQ_NODENAME": _node(region),
             "RABBITMQ_USE_LONGNAME": "true",
@@ -182,7 +214,9 @@ class Rabbit:
             "RABBITMQ_LOG_BASE": str(self._home / "log"),
             "RABBITMQ_ENABLED_PLUGINS_FILE": str(self._home / "plugins"),
             "RABBITMQ_CONFIG_FILE": str(self._home / f"{region}.conf"),
-            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "+sbwt none +sbwtdcpu none +sbwtdio none",  # the cores are shared
+            # The cores are shared, so idle schedulers must not spin.
+            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": f"+sbwt none +sbwtdcpu none +sbwtdio none {links}",
+            "RABBITMQ_CTL_ERL_ARGS": links,
         }
 
 
@@ -191,19 +225,14 @@ async def _connect(host: str, port: int) -> None:
     writer.close()
 
 
+def _host(region: str) -> str:
+    """Erlang's links cannot match an IP address with a certificate. So hosts have names, which its inetrc resolves."""
+    return f"{region}.bench.test"
+
+
 def _node(region: str) -> str:
-    return f"rabbit@{ADDRESS[region]}"
+    return f"rabbit@{_host(region)}"
 
 
 def amqp_url(region: str) -> str:
     return f"amqp://guest:guest@{ADDRESS[region]}:{AMQP_PORT}/"
-
-
-def _with_channel(region: str, work: Callable[[Any], Awaitable[object]]) -> None:
-    import aio_pika  # noqa: PLC0415 - a bench-only dependency
-
-    async def run() -> None:
-        async with asyncio.timeout(COMMAND_TIMEOUT_S), await aio_pika.connect(amqp_url(region)) as connection:
-            await work(await connection.channel())
-
-    asyncio.run(run())

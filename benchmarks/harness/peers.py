@@ -167,7 +167,7 @@ class Nats(ReplicatedPeer):
                 "retention": "workqueue",
                 "storage": "file",
             }
-            await wait_for(lambda: _ask_nats(connection, f"STREAM.CREATE.{name}", stream), name)
+            await wait_for(lambda: ask_nats(connection, f"STREAM.CREATE.{name}", stream), name)
             if queues <= FEW_QUEUES_MAX:
                 stack.push_async_callback(context.delete_stream, name)
             await wait_for(lambda: self._require_leader(connection, "STREAM", name), name)
@@ -181,13 +181,13 @@ class Nats(ReplicatedPeer):
 
     async def _require_leader(self, connection: Any, kind: str, name: str) -> None:
         """A stream and its consumer are two Raft groups. If another server leads this one, it is asked to hand over."""
-        leader = (await _ask_nats(connection, f"{kind}.INFO.{name}"))["cluster"]["leader"]
+        leader = (await ask_nats(connection, f"{kind}.INFO.{name}"))["cluster"]["leader"]
         if leader != self.leader:
-            await _ask_nats(connection, f"{kind}.LEADER.STEPDOWN.{name}", {"placement": {"preferred": self.leader}})
+            await ask_nats(connection, f"{kind}.LEADER.STEPDOWN.{name}", {"placement": {"preferred": self.leader}})
             raise RuntimeError(f"the leader is {leader}")
 
 
-async def _ask_nats(connection: Any, subject: str, request: object = None) -> Any:
+async def ask_nats(connection: Any, subject: str, request: object = None) -> Any:
     body = b"" if request is None else json.dumps(request).encode()
     answer = json.loads((await connection.request(f"$JS.API.{subject}", body, timeout=NATS_REQUEST_SECONDS_MAX)).data)
     if "error" in answer:
@@ -214,9 +214,9 @@ ssl_options.keyfile = {files.key}
 """
 
 
-def _erlang_tls(folder: Path, host: str) -> str:
+def erlang_tls(files: Credentials) -> str:
     """Erlang's arguments for mutual TLS between nodes. Their certificate must have the host of their names."""
-    files, config = Credentials(folder, host), folder / "links.conf"
+    config = files.certificate.with_suffix(".links")
     both = f'{{cacertfile, "{files.ca}"}}, {{certfile, "{files.certificate}"}}, {{keyfile, "{files.key}"}}'
     both += ", {verify, verify_peer}"
     server = f"{both}, {{fail_if_no_peer_cert, true}}"
@@ -302,7 +302,7 @@ class Rabbit(ReplicatedPeer):
         host = socket.gethostname().split(".")[0]
         names = [f"bench{number}-{os.getpid()}@{host}" for number in range(REPLICAS)]
         files = self._certify(folder)
-        links = _erlang_tls(home, host) if files else ""
+        links = erlang_tls(Credentials(home, host)) if files else ""
         template, transport = (RABBIT_CONFIG + RABBIT_TLS, "ssl") if files else (RABBIT_CONFIG, "tcp")
         mapper, *ports = free_ports(1 + 2 * REPLICAS)
         self._processes.append(spawn([epmd, "-port", str(mapper), "-address", HOST], home / "epmd.log"))

@@ -9,7 +9,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, replace
 
 from benchmarks.harness.client import Json, SqsClient
-from benchmarks.harness.credentials import Credentials
+from benchmarks.harness.credentials import KEY_EXCHANGE, Credentials
 from benchmarks.harness.measuring import peak_resident_bytes
 from benchmarks.harness.network import REGIONS, Processes
 from benchmarks.harness.network_cluster import Cluster, ShadowQ, start_cluster, wait_until
@@ -25,8 +25,6 @@ QUIET_POOL = Pool(clients=1, slots=10, standing=True)
 QUIET_PER_S = 20
 QUIET_LEAD_S = 1.0
 """The quiet queue is already in use when the flood begins."""
-KEY_EXCHANGE = "prime256v1"
-"""Clients ask for P-256. Otherwise the host's OpenSSL would choose, and P-384 costs several times as much."""
 PROBE_S = 4.0
 """A peak is measured for so long, after half as long for each number of callers."""
 SETTLE_S = 1.0
