@@ -230,6 +230,8 @@ bench-smoke: $(BENCH_READY) ## only check that the benchmarks run; part of CI
 	$(BENCH_BIN)/python -m benchmarks.depth --messages 2000 --operations 64
 	$(BENCH_BIN)/python -m benchmarks.failover --systems shadowq --rows dark --runs 1 --fault-s 1 --or-skip
 	$(BENCH_BIN)/python -m benchmarks.overload link-small --loads 2 --seconds 1 --smoke --or-skip
+	$(BENCH_BIN)/python -m benchmarks.fleet --systems shadowq --queues 6 --consumers 30 --rates 20 --seconds 1 \
+		--out build/fleet-smoke --or-skip
 
 bench-failover: $(BENCH_READY) ## worst latency when a region fails, against NATS and RabbitMQ; needs root (ARGS=--help)
 	@$(INSTALL) ip npm
@@ -237,6 +239,10 @@ bench-failover: $(BENCH_READY) ## worst latency when a region fails, against NAT
 		cp tests/conformance/clients/javascript/package*.json .venv-bench/javascript && \
 		npm ci --silent --ignore-scripts --prefix .venv-bench/javascript; } || echo "JavaScript SDK: not installed"
 	$(BENCH_BIN)/python -m benchmarks.failover $(ARGS)
+
+bench-fleet: $(BENCH_READY) ## many queues and waiting consumers, against 0.4.0, NATS and RabbitMQ; needs root (ARGS=--help)
+	@$(INSTALL) ip
+	$(BENCH_BIN)/python -m benchmarks.fleet $(ARGS)
 
 bench-overload: $(BENCH_READY) ## check the promises for overload in eight mixes; needs root (ARGS=--help)
 	@$(INSTALL) ip
