@@ -14,7 +14,7 @@ from distribution_manager.core.limits import COMMIT_NOTICE_MS, TIMERS_PER_TURN_M
 from distribution_manager.core.timers import Timers
 from shadowq.protocol.commands import ShardKey
 
-ROUNDS_PER_NOTICE_MAX = 20
+ROUNDS_PER_NOTICE_MAX = 10
 """How often the timer rings in COMMIT_NOTICE_MS, unless more shards are due than one turn takes."""
 MANY_SHARDS_MIN = 100
 

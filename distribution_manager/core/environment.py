@@ -7,10 +7,10 @@ Invariant: nothing here knows a shard's owner or decides anything.
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Callable
 from math import inf
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from distribution_manager.core.cluster.clock_offset import CLOCKS_MIN, OffsetRange, PeerClock, agreed_offset
 from distribution_manager.core.cluster.failure_detector import FailureDetector
@@ -49,7 +49,30 @@ UNIX_TIME_KEPT_MS = 1_000
 """How often the clocks of all nodes are compared."""
 
 
+Peer = TypeVar("Peer")
+Message = TypeVar("Message")
 OnOutcome = Callable[[Outcome | None], None]
+
+
+class Frames(dict[Peer, list[Message]]):
+    """The messages of this turn, by peer. Each list begins with those that were deferred, so the order is kept."""
+
+    __slots__ = ("deferred",)
+
+    def __init__(self, deferred: dict[Peer, list[Message]]) -> None:
+        self.deferred = deferred
+
+    def __missing__(self, peer: Peer) -> list[Message]:
+        messages = self[peer] = self.deferred.pop(peer, [])
+        return messages
+
+    def defer(self, peer: Peer, message: Message) -> None:
+        """Nobody waits for the message. It rides on the peer's next frame, at the latest on a heartbeat."""
+        (self[peer] if peer in self else self.deferred.setdefault(peer, [])).append(message)
+
+    def take_deferred(self, peer: Peer) -> None:
+        if peer in self.deferred:
+            self[peer] = self.deferred.pop(peer)
 
 
 class Work:
@@ -57,10 +80,10 @@ class Work:
 
     __slots__ = ("events", "replies", "silent_nodes", "to_managers", "to_nodes", "transactions")
 
-    def __init__(self) -> None:
-        self.to_nodes: dict[str, list[ToNode]] = defaultdict(list)
+    def __init__(self, before: Work | None = None) -> None:
+        self.to_nodes: Frames[str, ToNode] = Frames(before.to_nodes.deferred if before else {})
         self.to_managers: dict[str, list[ManagerMessage]] = {}
-        self.replies: dict[ConnectionId, list[ManagerMessage]] = {}
+        self.replies: Frames[ConnectionId, ManagerMessage] = Frames(before.replies.deferred if before else {})
         """Replies to managers that have dialled this one."""
         self.silent_nodes: list[str] = []
         """Their links are to be closed and dialled again."""
@@ -151,9 +174,16 @@ class Environment:
 
     def reply(self, connection: ReplyTo, message: ManagerMessage) -> None:
         if isinstance(connection, int):
-            self.work.replies.setdefault(connection, []).append(message)
+            self.work.replies[connection].append(message)
         else:
             self._relay(connection, message, is_answer=True)
+
+    def reply_later(self, connection: ReplyTo, message: ManagerMessage) -> None:
+        """Only one reply is deferred at a time, because replies open the asker's congestion window."""
+        if isinstance(connection, int) and connection not in self.work.replies.deferred:
+            self.work.replies.defer(connection, message)
+        else:
+            self.reply(connection, message)
 
     def _relay(self, route: NodeRoute, message: ManagerMessage, *, is_answer: bool) -> None:
         self.send(route.node, Relay(route.manager, route.process_id, is_answer, encode_manager_frame([message])))
@@ -169,6 +199,10 @@ class Environment:
         """Does nothing if the node is not linked."""
         if node in self.links.nodes:
             self.work.to_nodes[node].append(message)
+
+    def send_later(self, node: str, message: ToNode) -> None:
+        if node in self.links.nodes:
+            self.work.to_nodes.defer(node, message)
 
     def ping(self, node: str, *, is_heartbeat: bool = False) -> None:
         self.links.credits[node].pinged(self.now.monotonic_ms, is_heartbeat=is_heartbeat)

@@ -239,7 +239,7 @@ class ManagerCore:
 
     def take_work(self) -> Work:
         """Returns what is to be done now: messages, transactions, events for the log."""
-        work, self.env.work = self.env.work, Work()
+        work, self.env.work = self.env.work, Work(self.env.work)
         return work
 
     def next_alarm_ms(self) -> int | None:
@@ -269,7 +269,7 @@ class ManagerCore:
         self.reach.tick()
         self.views.tick()
         self.etcd_loss.tick()
-        self._heartbeats.tick()
+        self._heartbeats.tick(self._ping)
         self._rerouting.managers.update(links.impaired_managers())  # our own links may be good enough by now
         self.env.idleness.tick(has_requests=self._heartbeats.are_quick)
         self.topology.refresh()
@@ -289,6 +289,10 @@ class ManagerCore:
             self._swept_ms = now_ms
             self.router.sweep()
             self.admission.saturations.report([*self.cpu_scheduler.waits(), *self.router.flow.waits()])
+
+    def _ping(self) -> None:
+        self.nodes.ping()
+        self.managers.ping()
 
     @property
     def registered(self) -> bool:

@@ -39,6 +39,7 @@ class Heartbeats:
         self._monitor = LinkMonitor(env)
         self._quick = False
         self._quick_until_ms = 0
+        self._ping: Callable[[], None] | None = None
         self._due_ms: int | None = None
         """When the next pulse should be sent at the latest."""
         self._stall_ms = 0
@@ -52,7 +53,12 @@ class Heartbeats:
         """Whether there have been requests lately."""
         return self._env.now.monotonic_ms < self._quick_until_ms
 
-    def tick(self) -> None:
+    def tick(self, ping: Callable[[], None]) -> None:
+        """``ping`` is called together with a beat, so that pings and pulses share their frames."""
+        if self._quick and self._ping is None:
+            self._ping = ping
+            return
+        ping()
         if self._env.version >= versions.CLAIMS and not self._quick:
             self._beat()
 
@@ -63,6 +69,9 @@ class Heartbeats:
             self._beat()
 
     def _beat(self) -> None:
+        if self._ping is not None:
+            self._ping()
+            self._ping = None
         self._quick = self.are_quick or self._env.links.stall_ms > 0  # slow pulses might miss the next stalls
         self._send(PULSE_INTERVAL_MS if self._quick else HEARTBEAT_INTERVAL_MS)
         if self._quick:

@@ -57,11 +57,15 @@ class ManagerPeers:
         """For each manager that asks. Ticks are counted, because this process may stall as well."""
 
     def tick(self) -> None:
+        for connection in list(self._env.work.replies.deferred):  # Its asker may have stopped sending heartbeats.
+            self._env.work.replies.take_deferred(connection)
         self._silent_ticks = {connection: ticks + 1 for connection, ticks in self._silent_ticks.items()}
         for connection in [
             connection for connection, ticks in self._silent_ticks.items() if ticks > ASKER_SILENT_TICKS
         ]:
             self.hung_up(connection)
+
+    def ping(self) -> None:
         for manager, other in self._env.links.managers.items():
             other.round_trip.under_way += 1
             self._env.send_to_manager(manager, ManagerPing(self._env.now.monotonic_ms))
@@ -122,6 +126,6 @@ class ManagerPeers:
 
     def hung_up(self, connection: ReplyTo) -> None:
         """A connection over which another manager asked has ended, or is silent."""
+        self._router.askers_gone(lambda way: way == connection)
         if isinstance(connection, int):
             self._silent_ticks.pop(connection, None)
-        self._router.askers_gone(lambda way: way == connection)

@@ -87,7 +87,7 @@ class NodePeers:
     # --- links -----------------------------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """Pings the nodes and drops the silent ones. After a late tick, the silence may be this manager's fault."""
+        """Drops the silent nodes. After a late tick, the silence may be this manager's fault."""
         now_ms, links = self._env.now.monotonic_ms, self._env.links
         late = self._ticked_ms is not None and now_ms - self._ticked_ms > 2 * HEARTBEAT_INTERVAL_MS
         self._ticked_ms = now_ms
@@ -96,11 +96,13 @@ class NodePeers:
                 link.heard_ms = max(link.heard_ms, now_ms - SILENCE_BOUND_MS // 2)
             elif now_ms - link.heard_ms > SILENCE_BOUND_MS:
                 self._drop_link(node)
-                continue
-            link.round_trip.under_way += 1
-            self._env.ping(node, is_heartbeat=True)
         for node in self._trials.failed():
             self._drop_link(node)
+
+    def ping(self) -> None:
+        for node, link in self._env.links.nodes.items():
+            link.round_trip.under_way += 1
+            self._env.ping(node, is_heartbeat=True)
 
     def up(self, node: str, welcome: Welcome) -> None:
         fits = self._recoveries.accepts(node, welcome)
@@ -138,6 +140,7 @@ class NodePeers:
     def down(self, node: str) -> None:
         self._recoveries.parked.pop(node, None)
         self._trials.nodes.pop(node, None)
+        self._env.work.to_nodes.deferred.pop(node, None)
         self._heartbeats.link_ended(self._env.links.node_probes[node])
         if self._env.links.node_down(node):
             self._router.askers_gone(lambda way: isinstance(way, NodeRoute) and way.node == node)

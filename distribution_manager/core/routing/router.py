@@ -56,6 +56,8 @@ from shadowq.protocol.node_messages import Completed
 
 LARGE_BYTES = 64 * KIB
 """A former owner does not pass on an operation of this size."""
+DEFERRED_REPLY_BYTES_MAX = 16 * KIB
+"""A larger operation takes too much of its congestion window to wait for a frame."""
 REDIRECTS_MS = 1_000
 """A manager that asks a former owner later probably cannot reach the new one."""
 
@@ -424,7 +426,11 @@ class Router:
             request.result_bytes,
             request.substitute,
         )
-        self._env.reply(request.connection, answer)
+        is_small = max(request.size_bytes, request.result_bytes) < DEFERRED_REPLY_BYTES_MAX
+        if request.is_delegated and is_small and verdict in (_DONE, Verdict.DELEGATED):
+            self._env.reply_later(request.connection, answer)  # Its client gets the answer from the nearby replica.
+        else:
+            self._env.reply(request.connection, answer)
 
     # --- routing ---------------------------------------------------------------------------------------------------
 

@@ -500,10 +500,11 @@ class Leader:
             if self._watchers:
                 self._attend_watchers(self._watchers)
         waits = not self.serving or self.summaries.are_awaited()
-        replication.stream(wants_results=waits or self.summaries.is_one_needed(is_streaming=True))
+        wants_results = waits or self.summaries.is_one_needed(is_streaming=True)
+        replication.stream(wants_results=wants_results, delegates=self._sequencer.delegations.waiting)
         if waits:
             replication.send_commit(replication.acting)
-        if waits or self._sequencer.waiting or sets_alarm:
+        if waits or self._sequencer.waiting or self._receives.parked or sets_alarm:
             self._set_alarm()
         return self.serving and self.read_index.wanted
 

@@ -11,6 +11,7 @@ Sources: Ongaro & Ousterhout 2014, sections 5.3, 5.4.2 and 6 (joint consensus).
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Container
 from operator import attrgetter
 
 import msgspec
@@ -37,6 +38,8 @@ KEPT_WINDOWS_BYTES_MAX = 192 * MIB
 at most, so busy shards end with equal shares, and there is room for another."""
 QUIET_ENTRIES_MAX, QUIET_BYTES_MAX = 32, 32 * KIB
 """A shard whose follower lacks no more than this may overdraw the link's credit."""
+QUICK_VOTE_MS_MAX = 2
+"""An entry waits for its Delegate only if the round trip and write of the vote before it take no longer than this."""
 LAG_REPORTED_MS = 1_000
 """A node lags while it is held or copies, and for this long afterwards. Floods then leave it room: see path.py."""
 
@@ -305,11 +308,14 @@ class Replication:
 
     def committed_with(self, node: str) -> int:
         """The last entry that a quorum holds as soon as this node does; 0: nothing may be delegated to it."""
-        is_paused = self.pace_of is not None or self._env.now.monotonic_ms < self.delegates_from_ms
-        if is_paused or node == self.acting or not self.keeps_up(node):
+        if not self._may_delegate(node):
             return 0
         follower = self.followers[node]
         return min(follower.next_seq - 1, *(ballot.held_with(follower) for ballot in self._ballots))
+
+    def _may_delegate(self, node: str) -> bool:
+        is_paused = self.pace_of is not None or self._env.now.monotonic_ms < self.delegates_from_ms
+        return not is_paused and node != self.acting and self.keeps_up(node)
 
     @property
     def possibly_committed(self) -> int:
@@ -337,8 +343,11 @@ class Replication:
 
     # --- sending ---------------------------------------------------------------------------------------------------
 
-    def stream(self, *, wants_results: bool = True) -> None:
-        """Sends new entries to every follower that keeps up. ``wants_results``: of the commits that go with them."""
+    def stream(self, *, wants_results: bool = True, delegates: Container[str] = ()) -> None:
+        """Sends new entries to every follower that keeps up. ``wants_results``: of the commits that go with them.
+
+        ``delegates``: the followers that will get a Delegate, on whose frame the entry may ride.
+        """
         last_seq, window, newest = self.last.seq, self.window, None
         size_bytes = len(window[-1].data) if window else 0
         # if this entry is committed already, no notice will follow it
@@ -355,9 +364,16 @@ class Replication:
                         window[-2].position if len(window) > 1 else self.base, [window[-1].data]
                     )
                 follower.next_seq, follower.commit_sent = last_seq + 1, newest.commit_seq
-                self._env.send(node, replace(newest, want_results=True) if node == reporting else newest)
+                send = self._env.send_later if node in delegates and self._is_delegated_soon(node) else self._env.send
+                send(node, replace(newest, want_results=True) if node == reporting else newest)
             elif follower.next_seq <= last_seq:
                 self._send_entries(follower)
+
+    def _is_delegated_soon(self, node: str) -> bool:
+        """Whether a Delegate needs only the acting replica's vote, and that is quick."""
+        if len(self.followers) != 3 or len(self.window[-1].data) > QUIET_BYTES_MAX or not self.keeps_up(self.acting):
+            return False
+        return self._may_delegate(node) and self._env.links.node_probes[self.acting].last_ms <= QUICK_VOTE_MS_MAX
 
     def _send_entries(self, follower: Follower) -> None:
         while self._send_piece(follower):
@@ -415,27 +431,29 @@ class Replication:
         shard_ms = self._env.now.monotonic_ms + self.clock_offset_ms
         return Append(self.shard, self.token, previous, entries, self.known_committed, False, shard_ms)
 
-    def _send(self, follower: Follower, append: Append, wants_results: bool = True) -> None:
+    def _send(self, follower: Follower, append: Append, wants_results: bool = True, *, later: bool = False) -> None:
         follower.commit_sent = append.commit_seq
         if wants_results and follower.node == self.acting:
             append = replace(append, want_results=True)
-        self._env.send(follower.node, append)
+        (self._env.send_later if later else self._env.send)(follower.node, append)
 
-    def send_commit(self, node: str, wants_results: bool = True) -> None:
+    def send_commit(self, node: str, wants_results: bool = True, *, later: bool = False) -> None:
         """Sends a follower the commit position, if it has not got it yet."""
         follower = self.followers.get(node)
         if follower is None or follower.state is not _STREAMING:
             return
         if follower.commit_sent >= self.known_committed:
+            if not later:
+                self._env.work.to_nodes.take_deferred(node)
             return
         previous = self.position_at(min(follower.next_seq - 1, self.last.seq))
         if previous is not None:
-            self._send(follower, self._append_after(previous, []), wants_results)
+            self._send(follower, self._append_after(previous, []), wants_results, later=later)
 
     def send_commit_to_all(self, *, wants_results: bool = True) -> None:
         self._trim()  # the slowest replica has confirmed the last entry only after its commit
         for node in self.followers:
-            self.send_commit(node, wants_results)
+            self.send_commit(node, wants_results, later=True)
 
     def retry(self) -> None:
         """Repeats what was not answered in time."""

@@ -70,7 +70,10 @@ class Summaries:
     def are_awaited(self) -> bool:
         """Whether the acting replica has to learn of each commit at once."""
         summary = self._receives.summary
-        return self._results.waiting or bool(self._receives.parked) or (summary is not None and summary.passes_on)
+        if self._results.waiting or summary is None or not self._receives.parked:
+            return self._results.waiting or (summary is not None and summary.passes_on)
+        has_options = summary.seq < self._sequencer.only_messages_after
+        return summary.passes_on or has_options or self._fifo or self._receives.needs_summary
 
     def is_one_needed(self, *, is_streaming: bool = False) -> bool:
         """The effect of plain sends is known without one. After the last commit, its notice sees to one.

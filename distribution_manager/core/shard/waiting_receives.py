@@ -98,6 +98,11 @@ class WaitingReceives:
             estimate = estimate + change if may_block or estimate > -change else 0
         self.estimate = estimate
 
+    @property
+    def needs_summary(self) -> bool:
+        """Whether a receive is to be answered, or a delete may free messages. Otherwise the estimate will do."""
+        return self._sends_may_block or bool(self._overdue)
+
     def expected(self, now_ms: int) -> int:
         """The estimate; but one message if only time has made some visible. ``now_ms`` is the shard's time."""
         due = self.summary is not None and 0 < self.summary.next_ready_ms <= now_ms
