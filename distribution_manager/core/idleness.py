@@ -1,25 +1,28 @@
 """Whether a manager has nothing to do. Its background work then slows down, so that idle queues cost little CPU time.
 
-Model: a manager is idle if it has no requests, has links to all nodes, and nothing is being drained.
+Model: the cluster is *settled* if nothing has changed for a few rounds of the scans, all links are well, and nothing is
+being drained. A manager is *idle* if it also has no requests, and nothing has changed for IDLE_AFTER_MS.
 Invariant: after a change of a shard, a queue, a node, a manager or the clocks, scans look at every shard at their
-full pace.
+full pace. A scan that finds work reports that as a change.
 """
 
 from __future__ import annotations
 
 from distribution_manager.core.cluster.failure_detector import FailureDetector
-from distribution_manager.core.limits import IDLE_AFTER_MS
+from distribution_manager.core.limits import IDLE_AFTER_MS, UNSEEN_GRACE_MS
 from distribution_manager.core.metadata.etcd_cache import Directory
 from distribution_manager.core.shard_scan import IDLE_SHARDS_PER_TICK, SHARDS_PER_TICK
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
 
 ROUNDS_AFTER_CHANGE = 2
 """A later successor finds an orphan in one round of its scan, and takes it in the next."""
+SETTLED_AFTER_MS = 2 * UNSEEN_GRACE_MS
+"""Evidence against a manager may take this long to count."""
 
 
 class Idleness:
     def __init__(self, directory: Directory, links: FailureDetector) -> None:
-        self.is_idle = False
+        self.is_idle = self._is_settled = False
         self.changes = 0
         self._directory = directory
         self._links = links
@@ -27,6 +30,12 @@ class Idleness:
 
     @property
     def shards_per_tick(self) -> int:
+        """For scans that look for the effects of changes."""
+        return IDLE_SHARDS_PER_TICK if self._is_settled else SHARDS_PER_TICK
+
+    @property
+    def measured_per_tick(self) -> int:
+        """For scans that look at the load."""
         return IDLE_SHARDS_PER_TICK if self.is_idle else SHARDS_PER_TICK
 
     def note_change(self) -> None:
@@ -39,4 +48,7 @@ class Idleness:
         if directory.drains or directory.nodes.keys() - self._links.nodes.keys():
             self.note_change()
         scan_ticks = ROUNDS_AFTER_CHANGE * len(directory.shards) // SHARDS_PER_TICK
-        self.is_idle = not has_requests and self._unchanged_ticks > IDLE_AFTER_MS // HEARTBEAT_INTERVAL_MS + scan_ticks
+        is_impaired = any(report.impaired for _, report in self._links.reports.values())
+        quiet_ms = (self._unchanged_ticks - scan_ticks) * HEARTBEAT_INTERVAL_MS
+        self._is_settled = not is_impaired and quiet_ms > SETTLED_AFTER_MS
+        self.is_idle = not has_requests and quiet_ms > IDLE_AFTER_MS

@@ -287,7 +287,7 @@ class ManagerCore:
         self.cleanup.tick()
         if now_ms - self._swept_ms >= SWEEP_INTERVAL_MS:
             self._swept_ms = now_ms
-            self.router.sweep()
+            self.router.sweep(is_cut_off=self.reach.refuses_all or bool(self.reach.cut_off))
             self.admission.saturations.report([*self.cpu_scheduler.waits(), *self.router.flow.waits()])
 
     def _ping(self) -> None:

@@ -91,9 +91,9 @@ class Ownership:
         """The leaders of all shards that this process serves."""
         return [owner.leader for owner in self.owners.values() if owner.leader is not None]
 
-    def some_leaders(self, scan: ShardScan) -> Iterator[Leader]:
+    def some_leaders(self, scan: ShardScan, count: int = 0) -> Iterator[Leader]:
         """Those among the shards that the scan looks at in this tick."""
-        return filter(None, map(self.leader, scan.take(self.owners, self._env.idleness.shards_per_tick)))
+        return filter(None, map(self.leader, scan.take(self.owners, count or self._env.idleness.shards_per_tick)))
 
     # --- link events -----------------------------------------------------------------------------------------------
 
@@ -307,6 +307,8 @@ class Ownership:
             if known is None or shard in self.owners or self._leaves_alone(shard, known[0]):
                 continue
             is_wanted = known[0].owner != self._env.me or needs_owner(shard, known[0])
+            if is_wanted:
+                self._env.idleness.note_change()
             if is_wanted and self.take_if_due(shard, ADOPTION_STAGGER_MS):
                 self._adopting[shard] = now_ms
                 under_way += 1

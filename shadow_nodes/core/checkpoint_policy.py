@@ -18,6 +18,7 @@ from shadowq.protocol.limits import (
     CHECKPOINT_LOG_BYTES_MAX,
     CHECKPOINT_OVERDUE_FACTOR,
     CHECKPOINT_ROWS_MAX,
+    KIB,
 )
 
 BACKLOG_CHECKPOINT_BYTES = CHECKPOINT_LOG_BYTES_MAX // 4
@@ -28,6 +29,7 @@ DELIVERED_FIRST_BYTES = 4 * CHECKPOINT_COPIED_BYTES_MAX
 would wait for its write, and most of those messages are delivered meanwhile."""
 ROUTINE_COPIED_BYTES_MAX = CHECKPOINT_COPIED_BYTES_MAX // 64
 """All shards wait while results are copied. On a slow disk, that leaves more unconfirmed for the next checkpoint."""
+UNCOUNTED_ENTRIES_MAX, UNCOUNTED_BYTES_MAX = 8, 8 * KIB
 LOG_PER_COPIED_BYTE = 32
 """See ``CheckpointPolicy.waits_for_sessions``."""
 
@@ -45,6 +47,7 @@ class CheckpointPolicy:
         """
         chance = crc32(f"{self._store.identity.incarnation} {seq}".encode())
         self._seq, self._share, self.log_bytes = seq, 0.5 + chance % 101 / 200, 0
+        self._count_at_seq = self._count_at_bytes = 0
 
     def is_due(self, machine: Machine) -> bool:
         """Whether enough was applied since the last checkpoint to make another one.
@@ -64,11 +67,21 @@ class CheckpointPolicy:
         is_routine = (
             self.log_bytes >= CHECKPOINT_LOG_BYTES_MAX
             or (self.log_bytes >= backlog_bytes and machine.contents_bytes >= CHECKPOINT_LOG_BYTES_MAX)
-            or (from_rows < DELIVERED_FIRST_BYTES and machine.changed_rows() >= rows_max)
+            or (from_rows < DELIVERED_FIRST_BYTES and self._has_changed_rows(machine, rows_max))
         )
         if not (is_urgent or is_routine):
             return False
         return not (self.waits_for_sessions(machine) if is_urgent else self._routine_waits(machine))
+
+    def _has_changed_rows(self, machine: Machine, rows_min: float) -> bool:
+        """Counting them costs a third of a small entry. So after a low count, a few small entries may pass uncounted."""
+        if machine.applied.seq < self._count_at_seq and self.log_bytes < self._count_at_bytes:
+            return False
+        rows = machine.changed_rows()
+        if 2 * rows < rows_min:
+            self._count_at_seq = machine.applied.seq + UNCOUNTED_ENTRIES_MAX
+            self._count_at_bytes = self.log_bytes + UNCOUNTED_BYTES_MAX
+        return rows >= rows_min
 
     def skips_periodic(self, machine: Machine) -> bool:
         """Whether it would copy much that is about to go: an undelivered outbox, or unconfirmed results."""

@@ -24,14 +24,8 @@ from shadow_nodes.core.replica import Replica
 from shadow_nodes.core.replica_stats import ReplicaStats
 from shadow_nodes.core.store_interface import Store
 from shadowq.protocol.commands import ShardKey
-from shadowq.protocol.limits import CONTENT_BYTES_MAX, KIB
+from shadowq.protocol.limits import CONTENT_BYTES_MAX
 from shadowq.protocol.node_messages import Load
-
-ALL_CHECKED_SHARDS_MAX = 2
-"""In a batch of more shards, not each is asked whether its checkpoint is due: that costs a third of a small entry."""
-SMALL_ENTRY_BYTES_MAX = 4 * KIB
-SMALL_ENTRIES_PER_CHECK = 8
-"""See ``_checkpoint_can_wait``."""
 
 
 class SpaceReclaimer:
@@ -113,9 +107,8 @@ class SpaceReclaimer:
 
         One that is made only to free space waits until the store has reclaimed the space of the one before.
         """
-        are_many = len(self._pending.dirty) > ALL_CHECKED_SHARDS_MAX
         for shard, replica in self._pending.dirty.items():
-            if not (are_many and _checkpoint_can_wait(replica)) and replica.checkpoint_due:
+            if replica.checkpoint_due:
                 self._checkpoints_due[shard] = replica
         if not (self._checkpoints_due or self._to_trim or self._to_show):
             return None
@@ -181,20 +174,6 @@ class SpaceReclaimer:
         if needed_bytes:
             self._reserved[shard] = needed_bytes
         return True
-
-
-def _checkpoint_can_wait(replica: Replica) -> bool:
-    """Whether it only writes one small entry. Another entry or a commit notice will follow that.
-
-    A small entry may move many bytes into the outbox, so that has to be written already.
-    """
-    entries = () if replica.writes.next is None else replica.writes.next.entries
-    return (
-        len(entries) == 1
-        and len(entries[0].data) <= SMALL_ENTRY_BYTES_MAX
-        and entries[0].seq % SMALL_ENTRIES_PER_CHECK > 0
-        and not any(replica.machine.unwritten_outbox_bytes())
-    )
 
 
 def _rows_are_behind(replica: Replica) -> bool:

@@ -47,7 +47,7 @@ class DelegatedCommits:
             return
         replica.delegated_seq = max(replica.delegated_seq, message.seq)
         replica.commit_held(position)
-        self._pending.changed(replica)
+        self._pending.may_write(replica)
         if not replica.quarantined:
             self._answer(replica, message, now)
 

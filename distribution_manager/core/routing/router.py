@@ -689,10 +689,11 @@ class Router:
         """The shards with open requests."""
         return list(dict.fromkeys([*self._mine, *self._unsent, *(request.shard for request in self._passing.values())]))
 
-    def sweep(self) -> None:
+    def sweep(self, *, is_cut_off: bool) -> None:
         """Ends requests whose deadline has passed. Whether they were carried out is unknown."""
         now_ms = self._env.now.monotonic_ms
-        for refused in [one for shard, mine in self._own_requests() if self.refuses(shard) for one in mine.values()]:
+        doubted = self._own_requests() if is_cut_off else ()
+        for refused in [one for shard, mine in doubted if self.refuses(shard) for one in mine.values()]:
             self.withdraw(refused)
         self._deadlines.advance(now_ms)
         for request in [request for request in self._deadlines.due if request.expires_ms <= now_ms]:
