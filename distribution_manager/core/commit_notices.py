@@ -11,11 +11,9 @@ from collections import OrderedDict
 from collections.abc import Callable
 
 from distribution_manager.core.limits import COMMIT_NOTICE_MS, TIMERS_PER_TURN_MAX
-from distribution_manager.core.timers import Timers
+from distribution_manager.core.timers import Timers, on_beat
 from shadowq.protocol.commands import ShardKey
 
-ROUNDS_PER_NOTICE_MAX = 10
-"""How often the timer rings in COMMIT_NOTICE_MS, unless more shards are due than one turn takes."""
 MANY_SHARDS_MIN = 100
 
 
@@ -34,7 +32,7 @@ class CommitNotices:
 
     def committed(self, shard: ShardKey, now_ms: int) -> None:
         if not self._due_ms:
-            self._timers.at(now_ms + COMMIT_NOTICE_MS, self._ring)
+            self._timers.at(on_beat(now_ms + COMMIT_NOTICE_MS), self._ring)
         self._due_ms[shard] = now_ms + COMMIT_NOTICE_MS
         self._due_ms.move_to_end(shard)
 
@@ -43,7 +41,7 @@ class CommitNotices:
         self.are_many = len(self._due_ms) >= MANY_SHARDS_MIN
         for shard, due_ms in self._due_ms.items():
             if due_ms > now_ms:
-                self._timers.at(max(due_ms, now_ms + COMMIT_NOTICE_MS // ROUNDS_PER_NOTICE_MAX), self._ring)
+                self._timers.at(on_beat(due_ms), self._ring)
                 break
             if len(due) == TIMERS_PER_TURN_MAX:
                 self._timers.at(now_ms, self._ring)

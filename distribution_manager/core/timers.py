@@ -12,11 +12,17 @@ from collections.abc import Callable
 
 from distribution_manager.core.limits import TIMERS_PER_TURN_MAX
 from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.limits import PULSE_INTERVAL_MS
 
 Timer = ShardKey | Callable[[], None]
 _Item = tuple[int, int, Timer]
 
 STALE_SLACK = 1_000
+
+
+def on_beat(at_ms: int) -> int:
+    """Rounds up to the time of a quick heartbeat. Timers that need no precision ring then, and share its turn."""
+    return at_ms + -at_ms % PULSE_INTERVAL_MS
 
 
 class Timers:

@@ -74,7 +74,7 @@ class CheckpointPolicy:
         return not (self.waits_for_sessions(machine) if is_urgent else self._routine_waits(machine))
 
     def _has_changed_rows(self, machine: Machine, rows_min: float) -> bool:
-        """Counting them costs a third of a small entry. So after a low count, a few small entries may pass uncounted."""
+        """Counting costs a third of a small entry. So after a low count, a few small entries pass uncounted."""
         if machine.applied.seq < self._count_at_seq and self.log_bytes < self._count_at_bytes:
             return False
         rows = machine.changed_rows()

@@ -25,6 +25,7 @@ from distribution_manager.core.limits import (
     STALL_MARGIN,
     STALL_REMEMBERED_MS,
 )
+from distribution_manager.core.timers import on_beat
 from shadowq.protocol import versions
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, PULSE_INTERVAL_MS, SILENCE_BOUND_MS, STALLED_MS
 from shadowq.protocol.node_messages import Echo, Pulse
@@ -38,6 +39,8 @@ class Heartbeats:
         self._assessed = assessed
         self._monitor = LinkMonitor(env)
         self._quick = False
+        self._skips_managers = False
+        """Other managers get every second quick pulse, because no takeover waits for those."""
         self._quick_until_ms = 0
         self._ping: Callable[[], None] | None = None
         self._due_ms: int | None = None
@@ -75,7 +78,7 @@ class Heartbeats:
         self._quick = self.are_quick or self._env.links.stall_ms > 0  # slow pulses might miss the next stalls
         self._send(PULSE_INTERVAL_MS if self._quick else HEARTBEAT_INTERVAL_MS)
         if self._quick:
-            self._env.later(PULSE_INTERVAL_MS, self._beat)
+            self._env.timers.at(on_beat(self._env.now.monotonic_ms + 1), self._beat)
 
     def _send(self, interval_ms: int) -> None:
         env, now_ms = self._env, self._env.now.monotonic_ms
@@ -91,8 +94,10 @@ class Heartbeats:
         for node, link in env.links.nodes.items():
             bound_ms = patience_ms + link.round_trip.least_ms - overdue[node] - excess_ms * (node in late)
             self._pulse_node(node, max(0, bound_ms))
+        self._skips_managers = self._quick and not self._skips_managers
         for manager, other in env.links.managers.items():
-            self._pulse_manager(manager)
+            if not self._skips_managers:
+                self._pulse_manager(manager)
             other.lapsed |= silent[manager] > LATE_MS + interval_ms
         self._assessed()
 

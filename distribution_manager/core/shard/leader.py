@@ -503,7 +503,7 @@ class Leader:
         wants_results = waits or self.summaries.is_one_needed(is_streaming=True)
         replication.stream(wants_results=wants_results, delegates=self._sequencer.delegations.waiting)
         if waits:
-            replication.send_commit(replication.acting)
+            replication.send_commit(replication.acting, later=self.serving and not self.summaries.are_urgent())
         if waits or self._sequencer.waiting or self._receives.parked or sets_alarm:
             self._set_alarm()
         return self.serving and self.read_index.wanted

@@ -26,6 +26,7 @@ from distribution_manager.core.shard import change_reasons
 from distribution_manager.core.shard.dead_letter_wait import DeadLetterWait
 from distribution_manager.core.shard.delegations import Delegations, substitute_for
 from distribution_manager.core.shard.replication_and_commit import Replication
+from distribution_manager.core.timers import on_beat
 from shadowq.protocol.commands import Accept, Act, Batch, Command, Repair, Result, Summary, weight_bytes
 from shadowq.protocol.damage import STAND_IN_SENDERS, has_stand_in, is_lost
 from shadowq.protocol.node_messages import Answered, AnswerState, Applied, Ask
@@ -74,6 +75,12 @@ class Results:
     @property
     def waiting(self) -> bool:
         return bool(self._awaited or self._count_requests)
+
+    @property
+    def are_urgent(self) -> bool:
+        """Whether a client or a congestion window waits for one. Neither does for a delegated, unmetered receive."""
+        requests = (request for item in self._awaited for _, request in item.requests)
+        return bool(self._count_requests) or not all(one.is_delegated and one.unmetered for one in requests)
 
     @property
     def bypassed(self) -> bool:
@@ -263,7 +270,7 @@ class Results:
         """Wakes the owner after RESULT_BOUND_MS, unless it would have nothing to ``chase``, as is usual."""
         if not self._has_timer:
             self._has_timer = True
-            self._env.later(RESULT_BOUND_MS, self._wake_if_needed)
+            self._env.timers.at(on_beat(self._env.now.monotonic_ms + RESULT_BOUND_MS), self._wake_if_needed)
 
     def _wake_if_needed(self) -> None:
         self._has_timer = False

@@ -68,12 +68,19 @@ class Summaries:
         return summary is not None and 0 < summary.next_ready_ms <= self._sequencer.now_ms()
 
     def are_awaited(self) -> bool:
-        """Whether the acting replica has to learn of each commit at once."""
-        summary = self._receives.summary
-        if self._results.waiting or summary is None or not self._receives.parked:
-            return self._results.waiting or (summary is not None and summary.passes_on)
-        has_options = summary.seq < self._sequencer.only_messages_after
-        return summary.passes_on or has_options or self._fifo or self._receives.needs_summary
+        """Whether the acting replica has to learn of each commit."""
+        return self._results.waiting or self._is_next_awaited()
+
+    def are_urgent(self) -> bool:
+        """Whether that cannot wait for its next frame."""
+        return self._results.are_urgent or self._is_next_awaited()
+
+    def _is_next_awaited(self) -> bool:
+        """Waiting receives need no summary after plain sends and deletes, whose effect the estimate knows."""
+        summary, receives = self._receives.summary, self._receives
+        if summary is None or summary.passes_on or not receives.parked:
+            return summary is not None and summary.passes_on
+        return self._fifo or summary.seq < self._sequencer.only_messages_after or receives.needs_summary
 
     def is_one_needed(self, *, is_streaming: bool = False) -> bool:
         """The effect of plain sends is known without one. After the last commit, its notice sees to one.
