@@ -204,6 +204,9 @@ class Environment:
         if node in self.links.nodes:
             self.work.to_nodes.defer(node, message)
 
+    def send_deferred(self, node: str) -> None:
+        self.work.to_nodes.take_deferred(node)
+
     def ping(self, node: str, *, is_heartbeat: bool = False) -> None:
         self.links.credits[node].pinged(self.now.monotonic_ms, is_heartbeat=is_heartbeat)
         self.send(node, Ping(self.now.monotonic_ms, self.etcd_report))

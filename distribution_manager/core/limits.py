@@ -132,6 +132,8 @@ SUMMARY_MESSAGES_MIN = 30
 SUMMARY_AGE_MS_MAX = 5_000
 """While a shard gets only sends, its owner wants a summary when the last one is SUMMARY_AGE_MS old and lacks so many
 messages, or else is SUMMARY_AGE_MS_MAX old. Metrics lag by that much."""
+DEFERRED_BYTES_MAX = 16 * KIB
+"""Nothing about a larger operation waits for a later frame: it takes too much of its link and its congestion window."""
 CONFIRMED_RESULT_BYTES_MIN = 64 * KIB
 CONFIRM_RESULTS_MS = 500
 """Replicas keep a result until a later operation confirms it. For one of this size, a Tick does so after this long."""

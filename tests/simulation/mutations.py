@@ -40,8 +40,8 @@ MUTATIONS = (
     Mutation(
         "promise sent before it is written",
         f"{NODE}/node.py",
-        "        self._pending.after_write.append((link, answer))\n\n    def _new_replica",
-        "        self._pending.sends.append((link, answer))\n\n    def _new_replica",
+        "        self._pending.after_write.append((link, answer))\n        if former",
+        "        self._pending.sends.append((link, answer))\n        if former",
     ),
     Mutation(
         "commit of an old epoch's entry",
@@ -215,7 +215,7 @@ MUTATIONS = (
         "append accepts any token",
         f"{NODE}/replica.py",
         "        if token != self.promised:\n"
-        "            return self._stale(token)\n"
+        "            return self.stale(token)\n"
         "        if token.epoch < self.log.last.epoch:",
         "        if False:",
     ),

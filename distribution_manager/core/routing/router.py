@@ -22,6 +22,7 @@ from distribution_manager.core.limits import (
     BRIEF_WAIT_MS,
     CONFIRM_RESULTS_MS,
     CONFIRMED_RESULT_BYTES_MIN,
+    DEFERRED_BYTES_MAX,
     FORWARD_HOPS_MAX,
     PINNED_RESULTS_MAX,
     REROUTE_INTERVAL_MS,
@@ -56,8 +57,6 @@ from shadowq.protocol.node_messages import Completed
 
 LARGE_BYTES = 64 * KIB
 """A former owner does not pass on an operation of this size."""
-DEFERRED_REPLY_BYTES_MAX = 16 * KIB
-"""A larger operation takes too much of its congestion window to wait for a frame."""
 REDIRECTS_MS = 1_000
 """A manager that asks a former owner later probably cannot reach the new one."""
 
@@ -426,7 +425,7 @@ class Router:
             request.result_bytes,
             request.substitute,
         )
-        is_small = max(request.size_bytes, request.result_bytes) < DEFERRED_REPLY_BYTES_MAX
+        is_small = max(request.size_bytes, request.result_bytes) < DEFERRED_BYTES_MAX
         if request.is_delegated and is_small and verdict in (_DONE, Verdict.DELEGATED):
             self._env.reply_later(request.connection, answer)  # Its client gets the answer from the nearby replica.
         else:

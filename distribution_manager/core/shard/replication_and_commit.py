@@ -21,10 +21,8 @@ from distribution_manager.core.cluster.link_credit import PIECE_BYTES
 from distribution_manager.core.cluster.quorum import JointQuorum, quorum
 from distribution_manager.core.cluster.records import ReplicaId
 from distribution_manager.core.environment import Environment
-from distribution_manager.core.limits import LEARN_RETRY_MS, TAKEOVER_RETRY_MS, WINDOW_BYTES_MAX
+from distribution_manager.core.limits import DEFERRED_BYTES_MAX, LEARN_RETRY_MS, TAKEOVER_RETRY_MS, WINDOW_BYTES_MAX
 from distribution_manager.core.shard.follower_progress import Follower, FollowerState
-from distribution_manager.core.shard.unhurried_followers import unhurried
-from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.limits import KIB, MIB
 from shadowq.protocol.node_messages import Append, Appended, Fence, Fenced, Gap, Learn, Position, Token
@@ -40,6 +38,8 @@ KEPT_WINDOWS_BYTES_MAX = 192 * MIB
 at most, so busy shards end with equal shares, and there is room for another."""
 QUIET_ENTRIES_MAX, QUIET_BYTES_MAX = 32, 32 * KIB
 """A shard whose follower lacks no more than this may overdraw the link's credit."""
+QUICK_VOTE_MS_MAX = 2
+"""An entry waits for its Delegate only if the round trip and write of the vote before it take no longer than this."""
 LAG_REPORTED_MS = 1_000
 """A node lags while it is held or copies, and for this long afterwards. Floods then leave it room: see path.py."""
 
@@ -308,14 +308,14 @@ class Replication:
 
     def committed_with(self, node: str) -> int:
         """The last entry that a quorum holds as soon as this node does; 0: nothing may be delegated to it."""
-        if self._is_delegation_paused or node == self.acting or not self.keeps_up(node):
+        if not self._may_delegate(node):
             return 0
         follower = self.followers[node]
         return min(follower.next_seq - 1, *(ballot.held_with(follower) for ballot in self._ballots))
 
-    @property
-    def _is_delegation_paused(self) -> bool:
-        return self.pace_of is not None or self._env.now.monotonic_ms < self.delegates_from_ms
+    def _may_delegate(self, node: str) -> bool:
+        is_paused = self.pace_of is not None or self._env.now.monotonic_ms < self.delegates_from_ms
+        return not is_paused and node != self.acting and self.keeps_up(node)
 
     @property
     def possibly_committed(self) -> int:
@@ -346,11 +346,10 @@ class Replication:
     def stream(self, *, wants_results: bool = True, delegates: Container[str] = ()) -> None:
         """Sends new entries to every follower that keeps up. ``wants_results``: of the commits that go with them.
 
-        ``delegates``: the followers that will get a Delegate. See unhurried_followers.py.
+        ``delegates``: the followers that will get a Delegate, on whose frame a small entry may ride.
         """
         last_seq, window, newest = self.last.seq, self.window, None
         size_bytes = len(window[-1].data) if window else 0
-        deferred: Container[str] = ()
         # if this entry is committed already, no notice will follow it
         reporting = self.acting if wants_results or self.commit_seq == last_seq else ""
         for node, follower in self.followers.items():
@@ -364,19 +363,18 @@ class Replication:
                     newest = self._append_after(
                         window[-2].position if len(window) > 1 else self.base, [window[-1].data]
                     )
-                    deferred = self._unhurried(delegates) if size_bytes <= QUIET_BYTES_MAX else ()
                 follower.next_seq, follower.commit_sent = last_seq + 1, newest.commit_seq
-                send = self._env.send_later if node in deferred else self._env.send
+                rides = node in delegates and size_bytes < DEFERRED_BYTES_MAX and self._is_delegated_soon(node)
+                send = self._env.send_later if rides else self._env.send
                 send(node, replace(newest, want_results=True) if node == reporting else newest)
             elif follower.next_seq <= last_seq:
                 self._send_entries(follower)
 
-    def _unhurried(self, delegates: Container[str]) -> Container[str]:
-        others, ballots = [node for node in self.followers if node != self.acting], self._ballots
-        is_usual = len(others) == 2 and len(ballots) == 1 and len(ballots[0].followers) == 3 and self.all_keep_up
-        if not is_usual or self._is_delegation_paused or self._env.version < versions.PROBES:
-            return ()
-        return unhurried(self._env.links.node_probes, self.acting, others, delegates)
+    def _is_delegated_soon(self, node: str) -> bool:
+        """Whether its Delegate needs only the acting replica's vote, and that is quick."""
+        if len(self.followers) != 3 or not self.keeps_up(self.acting) or not self._may_delegate(node):
+            return False
+        return self._env.links.node_probes[self.acting].last_ms <= QUICK_VOTE_MS_MAX
 
     def _send_entries(self, follower: Follower) -> None:
         while self._send_piece(follower):
@@ -447,7 +445,7 @@ class Replication:
             return
         if follower.commit_sent >= self.known_committed:
             if not later:
-                self._env.work.to_nodes.take_deferred(node)
+                self._env.send_deferred(node)
             return
         previous = self.position_at(min(follower.next_seq - 1, self.last.seq))
         if previous is not None:

@@ -11,6 +11,7 @@ from distribution_manager.core.cluster.records import ShardRecord
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import (
     COMMIT_NOTICE_MS,
+    DEFERRED_BYTES_MAX,
     OUTBOX_MESSAGES_MAX,
     SUMMARY_AGE_MS,
     SUMMARY_AGE_MS_MAX,
@@ -73,7 +74,9 @@ class Summaries:
 
     def are_urgent(self) -> bool:
         """Whether that cannot wait for its next frame."""
-        return self._results.are_urgent or self._is_next_awaited()
+        summary = self._receives.summary
+        may_be_large = summary is None or summary.held_bytes >= DEFERRED_BYTES_MAX
+        return may_be_large or self._results.are_urgent or self._is_next_awaited()
 
     def _is_next_awaited(self) -> bool:
         """Waiting receives need no summary after plain sends and deletes, whose effect the estimate knows."""

@@ -3,7 +3,7 @@
 import pytest
 
 from distribution_manager.core import commit_notices
-from distribution_manager.core.commit_notices import ROUNDS_PER_NOTICE_MAX, CommitNotices
+from distribution_manager.core.commit_notices import CommitNotices
 from distribution_manager.core.limits import (
     COMMIT_NOTICE_MS,
     SUMMARY_AGE_MS,
@@ -13,12 +13,13 @@ from distribution_manager.core.limits import (
 )
 from distribution_manager.core.timers import Timers
 from shadowq.protocol.commands import Content, Delete, Purge, Receive, Send
+from shadowq.protocol.limits import PULSE_INTERVAL_MS
 from shadowq.protocol.node_messages import Applied
 from tests.cluster.cluster import SHARD
 from tests.cluster.virtual_cluster import World
 
 SEND = Send([Content("body")])
-LATE_MS = COMMIT_NOTICE_MS // ROUNDS_PER_NOTICE_MAX
+LATE_MS = PULSE_INTERVAL_MS
 
 
 def rounds_of(commits):
@@ -38,7 +39,7 @@ def rounds_of(commits):
 def test_shards_share_their_notices():
     rounds = rounds_of({ms: [str(ms)] for ms in range(COMMIT_NOTICE_MS)})
     waits = [ms - int(shard) for ms, shards in rounds.items() for shard in shards]
-    assert len(rounds) <= ROUNDS_PER_NOTICE_MAX + 1
+    assert len(rounds) <= COMMIT_NOTICE_MS // PULSE_INTERVAL_MS + 1
     assert len(waits) == COMMIT_NOTICE_MS
     assert COMMIT_NOTICE_MS <= min(waits) <= max(waits) <= COMMIT_NOTICE_MS + LATE_MS
 

@@ -2,21 +2,21 @@
 
 import pytest
 
-from shadow_nodes.core import checkpoint_policy, checkpoint_scheduler
-from shadow_nodes.core.checkpoint_scheduler import SMALL_ENTRIES_PER_CHECK, SMALL_ENTRY_BYTES_MAX
+from shadow_nodes.core import checkpoint_policy
+from shadow_nodes.core.checkpoint_policy import UNCOUNTED_BYTES_MAX, UNCOUNTED_ENTRIES_MAX
 from shadow_nodes.core.shard_clock import ShardClock
 from shadowq.now import Now
 from shadowq.protocol.commands import Content, Redrive, Send
-from shadowq.protocol.node_messages import Append, Position
-from tests.unit.shadow_nodes.core.test_disk_nearly_full import NOW, SHARD, TOKEN, Node
+from tests.unit.shadow_nodes.core.test_disk_nearly_full import SHARD, Node
 
 
 @pytest.fixture
 def node(monkeypatch):
-    """Every batch counts as one of many shards, and every entry makes a checkpoint due."""
-    monkeypatch.setattr(checkpoint_scheduler, "ALL_CHECKED_SHARDS_MAX", 0)
+    """Its rows were just counted, and were few. From now on, any count makes a checkpoint due."""
+    node = Node()
+    assert not checkpoints_after(node, "x" * UNCOUNTED_BYTES_MAX)
     monkeypatch.setattr(checkpoint_policy, "CHECKPOINT_ROWS_MAX", 1)
-    return Node()
+    return node
 
 
 def checkpoints_after(node, body):
@@ -24,16 +24,13 @@ def checkpoints_after(node, body):
     return node.write()[0].checkpoint is not None
 
 
-def test_a_checkpoint_waits_for_a_few_small_entries_and_for_no_large_one(node):
-    made = [checkpoints_after(node, "small") for _ in range(SMALL_ENTRIES_PER_CHECK)]
-    assert made == [False] * (SMALL_ENTRIES_PER_CHECK - 1) + [True]
-    assert checkpoints_after(node, "x" * SMALL_ENTRY_BYTES_MAX)
+def test_a_checkpoint_waits_for_a_few_small_entries(node):
+    made = [checkpoints_after(node, "small") for _ in range(UNCOUNTED_ENTRIES_MAX)]
+    assert made == [False] * (UNCOUNTED_ENTRIES_MAX - 1) + [True]
 
 
-def test_the_commit_notice_brings_a_postponed_checkpoint(node):
-    assert not checkpoints_after(node, "small")
-    node.core.receive(1, [Append(SHARD, TOKEN, Position(1, 1, 0), [], 1, want_results=False)], NOW)
-    assert node.write()[0].checkpoint is not None
+def test_a_checkpoint_waits_for_no_large_entry(node):
+    assert checkpoints_after(node, "x" * UNCOUNTED_BYTES_MAX)
 
 
 def test_a_time_is_allowed_without_a_check_only_if_the_check_would_pass():
@@ -45,12 +42,12 @@ def test_a_time_is_allowed_without_a_check_only_if_the_check_would_pass():
     assert clock.allowed_ms == 0
 
 
-def test_no_checkpoint_waits_if_small_entries_fill_the_outbox(node, monkeypatch):
-    body_bytes = 100_000
-    for _ in range(SMALL_ENTRIES_PER_CHECK):
+def test_no_checkpoint_waits_if_small_entries_fill_the_outbox(monkeypatch):
+    node, body_bytes = Node(), 100_000
+    for _ in range(UNCOUNTED_ENTRIES_MAX):
         checkpoints_after(node, "x" * body_bytes)
     monkeypatch.setattr(checkpoint_policy, "CHECKPOINT_COPIED_BYTES_MAX", body_bytes)
-    for _ in range(SMALL_ENTRIES_PER_CHECK):
+    for _ in range(UNCOUNTED_ENTRIES_MAX):
         node.do(Redrive(task="t", target="other", max_messages=1))
         assert body_bytes <= sum(node.core.replicas[SHARD].machine.unwritten_outbox_bytes()) < 2 * body_bytes
         node.write()

@@ -22,7 +22,7 @@ from shadowq.protocol.commands import (
     Settings,
     decode_entry,
 )
-from shadowq.protocol.limits import MIB, OPERATION_HOLD_MS
+from shadowq.protocol.limits import MIB, OPERATION_HOLD_MS, PULSE_INTERVAL_MS
 from shadowq.protocol.node_messages import Append, Appended, Completed, Delegate, Pong, Token
 from shadowq.protocol.versions import DELEGATED_COMMITS
 from tests.cluster.cluster import SHARD
@@ -98,7 +98,8 @@ def test_a_receive_that_asked_for_more_does_not_delay_the_next():
 def test_without_the_nearby_answer_the_owner_delivers_the_same_message(lost):
     world = distant()
     world.loses = lambda source, target, message: isinstance(message, lost)
-    assert world.ask(SEND, manager="m2", within_ms=TRIP_MS + ONE_TRIP_MS)[0] is Verdict.DONE
+    within_ms = TRIP_MS + ONE_TRIP_MS + PULSE_INTERVAL_MS  # The owner's reply rides on its next frame.
+    assert world.ask(SEND, manager="m2", within_ms=within_ms)[0] is Verdict.DONE
     (message,) = world.ask(Receive(1), manager="m2")[1].messages
     assert (message.content.body, message.delivery) == ("body", 1)
 

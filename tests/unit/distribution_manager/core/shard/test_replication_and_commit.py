@@ -55,6 +55,9 @@ class FakeEnvironment:
         if isinstance(message, Learn):
             self.sources.append(message.source)
 
+    def send_deferred(self, node: str) -> None:
+        pass
+
 
 def fenced(seq: int) -> Fenced:
     position = Position(2, seq, 0)
