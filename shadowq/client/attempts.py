@@ -18,6 +18,9 @@ from shadowq.client.failover import SILENCE_S_MIN, TICK_S, Failover
 GRACE_S: Final = SILENCE_S_MIN
 """No attempt is abandoned sooner. A manager that is stopping is not ready, but still finishes its calls."""
 
+QUIET_AFTER_S: Final = 10.0
+"""A client is quiet once it has done nothing but wait for this long. Thousands of those must cost a manager little."""
+
 Abandon = Callable[[str], object]
 """Gets the reason, at each tick until the attempt ends. It must not block."""
 
@@ -27,6 +30,7 @@ class Attempt:
     """``began_s``: a stream moves it to its oldest unanswered request.
 
     If its endpoint is down, it leaves for another once it is ``grace_s`` old, and in any case after ``down_s_max``.
+    ``waits``: it only waits for news, as a long poll does.
     """
 
     index: int
@@ -34,6 +38,7 @@ class Attempt:
     grace_s: float = GRACE_S
     down_s_max: float = math.inf
     down_s: float = 0.0
+    waits: bool = False
 
 
 class Attempts:
@@ -47,6 +52,9 @@ class Attempts:
         self._in_flight: dict[Attempt, Abandon] = {}
         self._begun = False
         """Since the last tick."""
+        self._has_worked = True
+        """Whether an attempt that does not wait has begun since the last tick."""
+        self._worked_s = 0.0
         self._ticking = False
         self._lock = threading.Lock()
 
@@ -56,6 +64,7 @@ class Attempts:
             self._in_flight[attempt] = abandon
             starts = not (self._ticking or self._alone or self.ticks_always)
             self._begun = self._ticking = True
+            self._has_worked |= not attempt.waits
             return starts
 
     def end(self, attempt: Attempt) -> None:
@@ -69,7 +78,10 @@ class Attempts:
             self._ticking, self._begun = self._begun or bool(attempts), False
             if not (self._ticking or self.ticks_always):
                 return None
-        due = self.failover.tick(now_s, [(one.index, one.began_s) for one in attempts])
+            if self._has_worked or self.ticks_always or not all(one.waits for one in attempts):
+                self._has_worked, self._worked_s = False, now_s
+        calls = [(one.index, one.began_s) for one in attempts]
+        due = self.failover.tick(now_s, calls, is_quiet=now_s - self._worked_s >= QUIET_AFTER_S)
         for one, abandon in attempts.items():
             problem = self.failover.problem(one.index)
             one.down_s = one.down_s + TICK_S if problem else 0.0

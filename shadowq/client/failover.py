@@ -28,6 +28,8 @@ PROBE_PAUSE_S_MIN: Final = 0.15
 PROBE_PAUSE_S_MAX: Final = 0.5
 """... at which only old calls wait, such as long polls; or which is down or on probation."""
 PROBE_PAUSE_IDLE_S: Final = 2.0
+PROBE_PAUSE_QUIET_S: Final = 5.0
+"""A quiet client only waits for messages. It probes just the endpoints at which it waits, and only this often."""
 PROBE_TIMEOUT_S: Final = 3.0
 """After this time the user gives a probe up, and reports it as failed."""
 SILENCE_S_MIN: Final = 0.3
@@ -144,14 +146,15 @@ class Failover:
         """Why the endpoint is down, or ""."""
         return self._endpoints[index].problem
 
-    def tick(self, now_s: float, calls: Iterable[tuple[int, float]] = ()) -> list[int]:
+    def tick(self, now_s: float, calls: Iterable[tuple[int, float]] = (), *, is_quiet: bool = False) -> list[int]:
         """Returns the endpoints to probe now. Each of these probes must end in ``probed``.
 
         Call it every TICK_S, at least while calls are in flight. ``calls``: the endpoint of each, and when it began.
         """
-        pauses_s = [PROBE_PAUSE_IDLE_S] * len(self._endpoints)
+        pauses_s = [math.inf if is_quiet else PROBE_PAUSE_IDLE_S] * len(self._endpoints)
         for index, began_s in calls:
-            pauses_s[index] = min(pauses_s[index], PROBE_PAUSE_S_MAX, max((now_s - began_s) / 4, PROBE_PAUSE_S_MIN))
+            pause_s = min(PROBE_PAUSE_S_MAX, max((now_s - began_s) / 4, PROBE_PAUSE_S_MIN))
+            pauses_s[index] = min(pauses_s[index], PROBE_PAUSE_QUIET_S if is_quiet else pause_s)
         due = []
         with self._lock:
             passed_s, self._ticked_s = min(now_s - self._ticked_s, TICK_S_MAX), now_s

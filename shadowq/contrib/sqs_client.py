@@ -140,6 +140,7 @@ class SqsClient:
         retries = Retries(policy, connections.failover, time.monotonic())
         while not hang_up.wanted.is_set():
             attempt = retries.begin(time.monotonic())
+            attempt.waits = bool(request.get("WaitTimeSeconds"))
             authority = self.address.authority(attempt.index)
             head = dict(next(invocation)) | _signed_headers(self.address, authority, action, body)
             try:

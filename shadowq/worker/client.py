@@ -262,7 +262,7 @@ class Client:
                         yield status
                     if status.ended:
                         del told[status.task]
-                    attempt = Attempt(manager.index, time.monotonic())
+                    attempt = Attempt(manager.index, time.monotonic(), waits=True)
                     found = await _answer(managers, manager, attempt, stream.read(), None)
                     managers.prober.failover.heard(manager.index)
             except ClientError:

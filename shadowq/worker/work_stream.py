@@ -176,6 +176,7 @@ class _Stream:
                 await link.changed.wait()
                 continue
             self._attempt.began_s = self._silent_since_s = min(self._silent_since_s, time.monotonic())
+            self._attempt.waits = not (request.reports or request.more or link.leases.held)
             # the reader gets the reason
             with contextlib.suppress(grpc.RpcError, grpc.aio.BaseError, asyncio.InvalidStateError):
                 await self._call.write(request)
@@ -215,6 +216,7 @@ class _Stream:
                 self._prober.failover.heard(self.manager.index)
                 for answer in () if self.abandoned.done() else response.answers:
                     link.leases.take_answer(answer)
+                self._attempt.waits &= not response.tasks
                 self._asked -= len(response.tasks)
                 self._take(response)
                 if self._stopped:

@@ -25,6 +25,9 @@ from shadowq.protocol.saturation import MANAGER_CPU, MANAGER_MEMORY, Bottleneck
 
 T = TypeVar("T")
 
+NEW_CONNECTIONS = "(new connections)"
+"""It stands in for an access key, so all TLS handshakes together have one key's share."""
+CROWDED_WAIT_MS = ADMISSION_WAIT_MS // 4
 BACKLOG_BYTES_MAX = 2 * MIB
 """While a flow has this much waiting for its paths, its further calls get no CPU time."""
 
@@ -90,9 +93,14 @@ class Admission:
         return self._release(queue.pop(self._env.now.monotonic_ms))
 
     def take_overdue(self, queue: FairQueue[T]) -> list[Waiter[T]]:
-        """The calls to refuse. Their wait counts from the end of the last standstill, unless they would expire."""
+        """The calls to refuse. Their wait counts from the end of the last standstill, unless they would expire.
+
+        New connections are refused only while calls wait long, too. Otherwise they are a burst, as in a deploy, and
+        each refused one would come back.
+        """
         now_ms = self._env.now.monotonic_ms
-        if not queue.is_moving(now_ms):
+        firsts = (next(iter(flow.waiters)) for flow in queue.flows.values() if flow.id[0] != NEW_CONNECTIONS)
+        if not queue.is_moving(now_ms) or all(now_ms - first.since_ms < CROWDED_WAIT_MS for first in firsts):
             return []
         has_moved_long = now_ms - queue.moving_since_ms >= ADMISSION_WAIT_MS
         before_ms = now_ms - (ADMISSION_WAIT_MS if has_moved_long else ADMISSION_WAIT_MS_MAX)

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
+from distribution_manager.core.overload.admission import NEW_CONNECTIONS
 from distribution_manager.core.overload.cpu_scheduler import CALL_COST
 from distribution_manager.core.overload.fair_queue import OTHERS
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.frontends.http.listener import NewConnection
 
 HANDSHAKE_COST = 16 * CALL_COST
-NEW_CONNECTIONS = "(new connections)"
-"""It stands in for an access key, so all handshakes together have one key's share."""
 
 
 def admit_handshake(driver: ManagerDriver, connection: NewConnection) -> None:
