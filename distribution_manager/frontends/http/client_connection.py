@@ -4,7 +4,7 @@ Model: received bytes become *exchanges* in a queue. An exchange is a request, o
 refused. Each connection has one timer, and no task. The timer checks the deadline when it fires, so a later deadline
 costs nothing.
 Invariants: a connection without progress ends, whatever its client does. When a client hangs up, its request is
-cancelled: a long poll then ends within a second, and takes no messages (core/routing/receive_call.py). What is read
+cancelled: a long poll then ends, and takes no messages (core/routing/receive_call.py). What is read
 ahead has a limit, and so has what all connections hold together (byte_budget.py).
 """
 

@@ -81,3 +81,16 @@ def test_handshakes_get_one_keys_share_of_a_saturated_manager_and_are_closed_aft
     assert 16 * opened == pytest.approx(len(manager.begun), rel=0.1)
     assert opened + sum(one.close.called for one in connections) == len(connections)
     assert quiet.open.called
+
+
+def test_a_burst_of_handshakes_is_not_refused_while_calls_do_not_wait():
+    manager, connections = Manager(), [Mock(remote=str(number % 50)) for number in range(5_000)]
+    driver = Mock(enqueue=manager.enqueue, cpu_scheduler=manager.scheduler)
+    for connection in connections:
+        admit_handshake(driver, connection)
+    while manager.scheduler.wants_round():
+        manager.offer(QUIET)
+        manager.scheduler.refuse_overdue()
+        assert manager.round(call_ms=15) == 1
+    assert manager.now.monotonic_ms > 8_000
+    assert all(one.open.called and not one.close.called for one in connections)

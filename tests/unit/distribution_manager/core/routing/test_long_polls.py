@@ -1,0 +1,182 @@
+"""A long poll costs nothing while it waits, and what its renewals once bounded is still bounded. m1 owns the queue."""
+
+from collections import Counter
+
+import pytest
+
+from distribution_manager.core.cluster.manager_messages import Forward, Reply, Verdict, Withdraw
+from distribution_manager.core.limits import PINNED_RESULTS_MAX, ROUND_GAP_MS_MAX, WAIT_GRID_MS_MAX
+from distribution_manager.core.routing.request import on_grid
+from shadowq.protocol.commands import Batch, Content, Receive, Send
+from shadowq.protocol.limits import OPERATION_HOLD_MS, WAIT_MS_MAX
+from shadowq.protocol.node_messages import Append, Confirm, Stale
+from tests.cluster.cluster import SHARD
+from tests.cluster.sharded_world import ShardedWorld, bodies
+from tests.cluster.virtual_cluster import World
+
+EMPTY = (Verdict.DONE, Batch([]))
+SEND = Send([Content("body", group_id="g", deduplication_id="d")])
+
+
+def serving(name="q", **options):
+    world = World(3, name, **options)
+    world.ask(Receive())
+    world.run(3_000)
+    return world
+
+
+def poll(world, manager):
+    """Returns the poll, and the list that gets its answer."""
+    polls, answers, one = [], [], world.managers[manager]
+    one.step(
+        lambda: polls.append(one.core.receive(SHARD, Receive(), WAIT_MS_MAX, lambda _, *rest: answers.append(rest)))
+    )
+    return polls[0], answers
+
+
+def traffic(world, duration_ms):
+    """Counts the messages by their type, and the managers' alarms."""
+    world.sent.clear()
+    alarms = sum(manager.alarms for manager in world.managers.values())
+    world.run(duration_ms)
+    alarms = sum(manager.alarms for manager in world.managers.values()) - alarms
+    return Counter(type(message) for *_, message in world.sent) + Counter(alarms=alarms)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("make", [serving, lambda: serving("q.fifo"), ShardedWorld], ids=["standard", "fifo", "shards"])
+def test_waiting_adds_no_message_to_those_of_an_idle_cluster(make):
+    world = make()
+    world.ask(Receive())
+    world.run(8_000)
+    idle = traffic(world, 10_000)
+    answers = [world.submit(Receive(), WAIT_MS_MAX, manager) for manager in world.managers for _ in range(20)]
+    world.run(5_000)
+    waiting = traffic(world, 10_000)
+    assert all(waiting[kind] <= idle[kind] for kind in (Forward, Reply, Confirm, Append))
+    assert waiting.total() <= 1.02 * idle.total()
+    assert waiting["alarms"] <= idle["alarms"] + 2
+    assert not any(answers)
+    world.run(6_000)
+    assert {one[0][:2] == EMPTY for one in answers} == {True}
+
+
+def test_waits_end_together():
+    world, answers = serving(), []
+    for _ in range(100):
+        answers.append(world.submit(Receive(), 10_000, "m2"))
+        world.run(10)
+    assert traffic(world, 10_500)[Confirm] <= 3 * (1_000 // WAIT_GRID_MS_MAX + 2)
+    assert all(answers)
+
+
+@pytest.mark.parametrize("wait_ms", [0, 1, 31, 500, 1_000, 7_777, WAIT_MS_MAX])
+def test_a_wait_never_becomes_shorter_or_much_longer(wait_ms):
+    for now_ms in range(1_000, 1_300):
+        assert 0 <= on_grid(now_ms + wait_ms, now_ms) - now_ms - wait_ms <= min(WAIT_GRID_MS_MAX, wait_ms // 32)
+
+
+def test_shards_share_the_rounds_of_short_polls_and_counts():
+    world = ShardedWorld(managers=1)
+    shards, manager = world.stored.shard_keys, world.managers["m1"]
+    answers = []
+    world.sent.clear()
+    for number in range(300):
+        command = None if number % 2 else Receive()
+        manager.step(manager.core.router.send, shards[number % 3], command, lambda *answer: answers.append(answer))
+        world.run(1)
+    world.run(300)
+    assert len(answers) == 300
+    assert sum(type(message) is Confirm for *_, message in world.sent) <= 3 * (300 // (ROUND_GAP_MS_MAX // 2) + 2)
+
+
+def test_the_polls_of_a_frozen_manager_take_no_messages():
+    world = serving()
+    poll(world, "m2")
+    world.run(100)
+    world.managers["m2"].pause()
+    world.run(1_500)
+    world.ask(SEND)
+    assert bodies(world.ask(Receive())) == ["body"]
+
+
+@pytest.mark.parametrize("manager", ["m1", "m2"])
+@pytest.mark.parametrize("is_told", [True, False])
+def test_an_owner_that_etcd_does_not_tell_of_its_successor_gives_its_polls_up(manager, is_told):
+    """Without the nodes' notice, the wake-up would be lost."""
+    world = serving()
+    _, answers = poll(world, manager)
+    world.run(100)
+    world.delays["watch", "m1"] = world.delays["watch", "m2"] = 60_000
+    world.loses = lambda source, target, message: not is_told and type(message) is Stale
+    world.managers["m3"].take(SHARD)
+    world.run(300)
+    world.ask(SEND, manager="m3")
+    world.run(1_500)
+    assert list(map(bodies, answers)) == [["body"]] * is_told
+
+
+@pytest.mark.medium
+def test_a_waiting_poll_pins_a_bounded_number_of_results():
+    world = serving()
+    _, answers = poll(world, "m2")
+    world.run(1_100)
+    most = 0
+    for _ in range(3):
+        for _ in range(PINNED_RESULTS_MAX):
+            world.ask(Send([Content("later", delay_ms=600_000)]), manager="m2")
+            sessions = world.nodes["a"].core.replicas[SHARD].machine._state.sessions.by_id.values()
+            most = max(most, *(len(session.results) for session in sessions))
+        world.run(1_000)
+    assert most <= PINNED_RESULTS_MAX + 10
+    assert answers == []
+
+
+@pytest.mark.parametrize("manager", ["m1", "m2"])
+def test_a_wait_can_be_ended_without_a_log_entry(manager):
+    world = serving()
+    begun, answers = poll(world, manager)
+    world.run(100)
+    world.managers[manager].step(begun.end_wait)
+    assert not traffic(world, 50)[Append]
+    assert [answer[:2] for answer in answers] == [EMPTY]
+
+
+@pytest.mark.parametrize("heeds_only_wait", [True, False])
+@pytest.mark.parametrize("after_ms", range(8))
+def test_an_ended_wait_strands_no_message(monkeypatch, heeds_only_wait, after_ms):
+    """An owner of release 0.4 takes it for a hang-up."""
+    world = serving()
+    router = world.managers["m1"].core.router
+    if not heeds_only_wait:
+        heed = router.withdrawn
+        monkeypatch.setattr(
+            router, "withdrawn", lambda connection, message: heed(connection, Withdraw(message.request))
+        )
+    begun, answers = poll(world, "m2")
+    world.run(100)
+    world.submit(SEND)
+    world.run(after_ms)
+    world.managers["m2"].step(begun.end_wait)
+    world.run(500)
+    assert bodies(answers[0]) + bodies(world.ask(Receive())) == ["body"]
+
+
+def test_a_poll_that_finds_no_owner_fails_as_soon_as_any_call():
+    world = serving()
+    _, answers = poll(world, "m2")
+    world.run(100)
+    for name in "m1", "a", "c":
+        world.crash(name)
+    world.run(OPERATION_HOLD_MS + 1_000)
+    assert [verdict for verdict, *_ in answers] == [Verdict.EXPIRED]
+
+
+def test_polls_that_were_hung_up_leave_the_owner_at_once():
+    world = serving()
+    begun, _ = poll(world, "m2")
+    world.run(100)
+    assert world.managers["m1"].leader(SHARD).waiting == 1
+    world.managers["m2"].step(begun.hang_up)
+    world.run(100)
+    assert world.managers["m1"].leader(SHARD).waiting == 0
