@@ -148,7 +148,7 @@ ASKER_SILENT_TICKS = 4
 BRIEF_WAIT_MS = 1_000
 """A request waits for this long at a time if the owner would not notice that its client has gone. A wait that keeps
 results in the replicas' memory may be ended after this long, too."""
-PINNED_RESULTS_MAX = 256
+PINNED_RESULTS_MAX = 1_000
 """Replicas keep the results of all operations after a manager's oldest open one. After so many, a wait is renewed."""
 ROUND_GAP_MS_MAX = 50
 """A read-index round waits for the previous one's first quorum, but no longer than this."""

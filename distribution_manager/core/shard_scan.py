@@ -8,7 +8,7 @@ from shadowq.protocol.commands import ShardKey
 
 SHARDS_PER_TICK = 50
 IDLE_SHARDS_PER_TICK = 4
-"""While the manager is idle: see idleness.py."""
+"""While the cluster is settled, or the manager idle: see idleness.py."""
 
 
 class ShardScan:

@@ -68,6 +68,16 @@ class ScriptedCluster(Cluster):
         self.settle()
         self.talking = True
 
+    def start(self, name: str) -> None:
+        """Scripts have no heartbeats, so nothing is deferred. A replaced owner misses the nodes' notice of that, as it
+        may, because the scripts show what is safe without it."""
+        super().start(name)
+        if name in self.managers:
+            env = self.managers[name].core.env
+            env.send_later, env.reply_later = env.send, env.reply
+        else:
+            self.nodes[name].core._links.other_than = lambda link: []
+
     def say(self, line: str) -> None:
         self.lines.append(line)
 

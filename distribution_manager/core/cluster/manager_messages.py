@@ -75,6 +75,8 @@ class View(Value, frozen=True):
     saturations: tuple[Saturation, ...] = ()
     shards_revision: int = 0
     """Of the newest shard record that the sender has read. 0 before release 0.4."""
+    ends_waits: bool = False
+    """The sender ends a long wait for every reason in docs/design/long-polls.md. Release 0.4 does not."""
 
 
 class ManagerPong(Value, frozen=True, tag=3):

@@ -55,7 +55,8 @@ class HealthReports:
     def own(self) -> View:
         env, has_etcd = self._env, not self._env.directory.age_ms
         nodes = {node: _node_view(link, env.lags(node)) for node, link in env.links.nodes.items()}
-        return View(nodes, has_etcd, tuple(self._stalled), env.cpu, env.saturations, env.directory.shards_revision)
+        revision = env.directory.shards_revision
+        return View(nodes, has_etcd, tuple(self._stalled), env.cpu, env.saturations, revision, ends_waits=True)
 
     def of_others(self) -> dict[ManagerProcess, View | None]:
         """Of the managers that are heard. None: it does not say, as before release 0.3."""

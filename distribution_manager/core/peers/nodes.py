@@ -42,13 +42,14 @@ from shadowq.protocol.node_messages import (
     Pong,
     Relay,
     Sightings,
+    Stale,
     ToManager,
     Welcome,
 )
 
 FROM_REPLICA = (Appended, Applied, *get_args(FromReplica))
 """The most frequent first."""
-UNASKED = frozenset({Sightings, Relay, Completed})
+UNASKED = frozenset({Sightings, Relay, Completed, Stale})
 """These do not show that the node hears this manager."""
 
 

@@ -74,7 +74,7 @@ class FlowControl:
         shard, command = request.shard, request.command
         if type(command) is Receive and shard in self.receive_sizes:
             cost = self.receive_sizes.cost_of(shard, command)
-            request.unmetered, request.wait_until_ms = False, request.arrived_ms
+            request.unmetered, request.wait_until_ms = False, request.due_ms(self._env.now)
         elif request.size_bytes:
             cost = OPERATION_BYTES * (1 + len(request.origin.bundled)) + request.size_bytes
         else:
@@ -119,7 +119,7 @@ class FlowControl:
 
     def _enqueue(self, path: Path, request: PacedRequest) -> None:
         flow, calls = self._flow_of(request), 1 + len(request.origin.bundled)
-        waiter = Waiter(request, flow, request.cost, request.arrived_ms, _is_refusable(request), calls)
+        waiter = Waiter(request, flow, request.cost, request.due_ms(self._env.now), _is_refusable(request), calls)
         decision = self._admission.decide(path.queue, waiter, RESERVE_BYTES - path.reserve_used)
         if decision is Decision.RUN:
             path.reserve_used += request.cost
@@ -227,7 +227,7 @@ class FlowControl:
     # --- time ------------------------------------------------------------------------------------------------------
 
     def sweep(self, requests: Iterable[PacedRequest]) -> None:
-        """``requests``: all that are open."""
+        """``requests``: all that are open, and do not wait for messages."""
         now_ms = self._env.now.monotonic_ms
         self._write_off_stuck(requests, now_ms)
         for key, path in list(self._paths.items()):

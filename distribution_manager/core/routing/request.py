@@ -77,6 +77,10 @@ class Request(msgspec.Struct, eq=False):
     def arrived_ms(self) -> int:
         return self.arrived.monotonic_ms
 
+    def due_ms(self, now: Now) -> int:
+        """Since when its client expects an answer. The time in which it has waited for messages is no delay."""
+        return min(self.wait_until_ms, now.monotonic_ms)
+
     def finish(self, verdict: Verdict, result: Result | None = None, summary: Summary | None = None) -> None:
         """Ends the request, or makes it wait for another owner. With DONE come a result, a summary or both; with the
         DONE of a send, neither."""

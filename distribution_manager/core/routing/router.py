@@ -76,8 +76,8 @@ class _ClientRequest(PacedRequest, kw_only=True):
     """Flow control has held it back from the start. It gets its final counter when it leaves."""
     is_answered: bool = False
     """By the nearby replica. Then it only waits for the owner's Reply, for the sake of flow control."""
-    pinned: int = 0
-    """How many later operations have ended with a result that replicas keep until this one has ended."""
+    results_before: int = 0
+    """``_Open.results`` when it got its id."""
 
     def finish(self, verdict: Verdict, result: Result | None = None, summary: Summary | None = None) -> None:
         if self.finished:
@@ -116,6 +116,12 @@ class _ForwardedRequest(Request, kw_only=True):
         self.router.reply(self, verdict, result, summary)
 
 
+class _Open(OrderedDict[int, _ClientRequest]):
+    """A shard's open requests, by counter. ``results`` counts those that have ended, and that replicas may keep."""
+
+    results = 0
+
+
 class Router:
     """``own`` hands a request to this process's owner of the shard. It returns False if another manager owns it.
 
@@ -152,9 +158,9 @@ class Router:
         self._next_owner = next_owner
         self._counter = self._earlier_ms = 0
         self._forward_number = 0
-        self._mine: dict[ShardKey, OrderedDict[int, _ClientRequest]] = {}
+        self._mine: dict[ShardKey, _Open] = {}
         """Our own session's requests that are not finished, by counter, in rising order."""
-        self._unsent: dict[ShardKey, OrderedDict[int, _ClientRequest]] = {}
+        self._unsent: dict[ShardKey, _Open] = {}
         """These have no id yet. With one, replicas would keep all results of their wait, and write them again."""
         self._forwarded: dict[int, tuple[Request, ManagerProcess]] = {}
         self._recalled: dict[int, tuple[Request, ManagerProcess, int]] = {}
@@ -196,7 +202,7 @@ class Router:
         counter = self._counter = self._counter + 1
         mine = self._mine.get(shard)
         if mine is None:
-            mine = self._mine[shard] = OrderedDict()
+            mine = self._mine[shard] = _Open()
         request = _ClientRequest(
             shard,
             self._env.me.process_id,
@@ -214,6 +220,7 @@ class Router:
             answered=answered,
             router=self,
             earlier_ms=self._earlier_ms,
+            results_before=mine.results,
         )
         mine[counter] = request
         self._deadlines.add(request)
@@ -225,14 +232,14 @@ class Router:
         if request.waiter is not None and not request.repeated:
             self._unlist(request)
             request.is_unsent = True
-            self._unsent.setdefault(shard, OrderedDict())[counter] = request
+            self._unsent.setdefault(shard, _Open())[counter] = request
         return request
 
     def _renumber(self, request: _ClientRequest) -> None:
         """Nobody has seen its id, and ``answered_below`` may have passed it."""
         self._unlist(request)
         request.counter = self._counter = self._counter + 1
-        mine = self._mine.setdefault(request.shard, OrderedDict())
+        mine = self._mine.setdefault(request.shard, _Open())
         mine[request.counter] = request
         request.answered_below, request.is_unsent = next(iter(mine)), False
 
@@ -243,7 +250,7 @@ class Router:
         if not requests:
             del by_shard[request.shard]
 
-    def _own_requests(self) -> list[tuple[ShardKey, OrderedDict[int, _ClientRequest]]]:
+    def _own_requests(self) -> list[tuple[ShardKey, _Open]]:
         return [*self._mine.items(), *self._unsent.items()]
 
     @contextmanager
@@ -270,15 +277,14 @@ class Router:
         self._deadlines.remove(request)
         mine = self._mine.get(request.shard)
         if mine and (request.size_bytes or (type(result) is Batch and result.messages)):
-            oldest = next(iter(mine.values()))
-            oldest.pinned += 1
-            if oldest.slot and oldest.pinned >= PINNED_RESULTS_MAX:
-                self._renew_waits(request.shard)
+            mine.results += 1
+            if mine.results - next(iter(mine.values())).results_before >= PINNED_RESULTS_MAX:
+                self._renew_waits(request.shard, mine.results - PINNED_RESULTS_MAX)
 
-    def _renew_waits(self, shard: ShardKey) -> None:
-        """Lets replicas forget the results behind old waits. Their clients go on waiting under new ids."""
-        before_ms = self._env.now.monotonic_ms - BRIEF_WAIT_MS
-        for request in list(takewhile(lambda one: one.arrived_ms <= before_ms, self._mine[shard].values())):
+    def _renew_waits(self, shard: ShardKey, results: float) -> None:
+        """Lets replicas forget that many of the shard's results. The clients go on waiting under new ids."""
+        before_ms, mine = self._env.now.monotonic_ms - BRIEF_WAIT_MS, self._mine.get(shard, _Open()).values()
+        for request in list(takewhile(lambda one: one.arrived_ms <= before_ms and one.results_before <= results, mine)):
             self.end_wait(request)
 
     def received(self, request: _ClientRequest, batch: Batch) -> None:
@@ -307,7 +313,7 @@ class Router:
         if self.send(shard, Tick(), lambda *_: None).answered_below > self._unconfirmed[shard]:
             del self._unconfirmed[shard]
         else:
-            self._renew_waits(shard)
+            self._renew_waits(shard, inf)
             self._env.later(CONFIRM_RESULTS_MS, lambda: self._confirm(shard))
 
     def hear_shards(self, request: Request, home: Summary) -> None:
@@ -461,8 +467,8 @@ class Router:
         request.forwarded_ms = self._env.now.monotonic_ms
         self._forwarded[request.forwarded] = (request, owner)
         wait_ms = max(0, request.wait_until_ms - self._env.now.monotonic_ms)
-        if request.route or self._env.version < versions.WITHDRAWALS:
-            wait_ms = min(wait_ms, BRIEF_WAIT_MS)
+        if wait_ms > BRIEF_WAIT_MS and not self._may_wait_long(request):
+            wait_ms = BRIEF_WAIT_MS
         self._env.send_to_manager(
             request.route or request.forwarded_to,
             Forward(
@@ -485,6 +491,11 @@ class Router:
             ),
         )
         return True
+
+    def _may_wait_long(self, request: Request) -> bool:
+        """Whether the manager that gets it would notice that its client, or this manager, has gone."""
+        link = None if request.route else self._env.links.managers.get(request.forwarded_to)
+        return bool(link and link.view and link.view.ends_waits) and self._env.version >= versions.WITHDRAWALS
 
     def _choose_way(self, request: Request, owner: ManagerProcess) -> bool:
         is_healthy = not direct_delay_ms(self._env, owner)

@@ -3,11 +3,12 @@
 from collections import Counter
 
 import pytest
+from msgspec.structs import replace
 
 from distribution_manager.core.cluster.manager_messages import Forward, Reply, Verdict, Withdraw
-from distribution_manager.core.limits import PINNED_RESULTS_MAX, ROUND_GAP_MS_MAX, WAIT_GRID_MS_MAX
+from distribution_manager.core.limits import BRIEF_WAIT_MS, PINNED_RESULTS_MAX, ROUND_GAP_MS_MAX, WAIT_GRID_MS_MAX
 from distribution_manager.core.routing.request import on_grid
-from shadowq.protocol.commands import Batch, Content, Receive, Send
+from shadowq.protocol.commands import Batch, ChangeVisibility, Content, Receive, Send
 from shadowq.protocol.limits import OPERATION_HOLD_MS, WAIT_MS_MAX
 from shadowq.protocol.node_messages import Append, Confirm, Stale
 from tests.cluster.cluster import SHARD
@@ -117,18 +118,41 @@ def test_an_owner_that_etcd_does_not_tell_of_its_successor_gives_its_polls_up(ma
 
 
 @pytest.mark.medium
-def test_a_waiting_poll_pins_a_bounded_number_of_results():
+def test_staggered_polls_pin_a_bounded_number_of_results():
+    world, polls, most = serving(), [], 0
+    for _ in range(24):
+        polls.append(poll(world, "m2"))
+        for _ in range(PINNED_RESULTS_MAX // 8):
+            world.submit(ChangeVisibility([(1, 1, 1_000)]), manager="m2")
+        world.run(250)
+        sessions = world.nodes["a"].core.replicas[SHARD].machine._state.sessions.by_id.values()
+        most = max(most, *(len(session.results) for session in sessions))
+    assert PINNED_RESULTS_MAX // 2 < most <= 1.3 * PINNED_RESULTS_MAX
+    assert not any(answers for _, answers in polls)
+
+
+@pytest.mark.medium
+def test_a_long_wait_does_not_count_as_overload_when_a_backlog_appears():
+    world = serving(delays={("m1", "m2"): 20, ("m2", "m1"): 20})
+    answers = [world.submit(Receive(), WAIT_MS_MAX, "m2") for _ in range(100)]
+    world.ask(Send([Content("x" * 100_000, delay_ms=10_000)] * 5))
+    for _ in range(19):
+        world.submit(Send([Content("x" * 100_000, delay_ms=10_000)] * 5))
+    for _ in range(130):
+        world.run(100)
+        assert not world.managers["m2"].core.views.is_unanswered(SHARD)
+    assert [len(bodies(one[0])) for one in answers] == [1] * 100
+
+
+def test_polls_are_brief_at_an_owner_of_the_former_release(monkeypatch):
     world = serving()
+    views = world.managers["m1"].core.views
+    own = views.own
+    monkeypatch.setattr(views, "own", lambda: replace(own(), ends_waits=False))
+    world.run(500)
     _, answers = poll(world, "m2")
-    world.run(1_100)
-    most = 0
-    for _ in range(3):
-        for _ in range(PINNED_RESULTS_MAX):
-            world.ask(Send([Content("later", delay_ms=600_000)]), manager="m2")
-            sessions = world.nodes["a"].core.replicas[SHARD].machine._state.sessions.by_id.values()
-            most = max(most, *(len(session.results) for session in sessions))
-        world.run(1_000)
-    assert most <= PINNED_RESULTS_MAX + 10
+    world.run(5_000)
+    assert {message.wait_ms for *_, message in world.sent if type(message) is Forward} == {BRIEF_WAIT_MS}
     assert answers == []
 
 
