@@ -85,14 +85,11 @@ class Answer(msgspec.Struct, frozen=True, gc=False):
     """Why this manager has refused it."""
 
 
-class Wait:
+class Wait(msgspec.Struct, eq=False):
     """Lets a caller end a long poll early. The poll still returns the messages that it has just taken."""
 
-    __slots__ = ("is_over", "on_end")
-
-    def __init__(self) -> None:
-        self.is_over = False
-        self.on_end: Callable[[], None] = lambda: None
+    is_over: bool = False
+    on_end: Callable[[], None] = lambda: None
 
     def end(self) -> None:
         self.is_over = True

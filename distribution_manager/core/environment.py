@@ -57,8 +57,6 @@ OnOutcome = Callable[[Outcome | None], None]
 class Frames(dict[Peer, list[Message]]):
     """The messages of this turn, by peer. Each list begins with those that were deferred, so the order is kept."""
 
-    __slots__ = ("deferred",)
-
     def __init__(self, deferred: dict[Peer, list[Message]]) -> None:
         self.deferred = deferred
 

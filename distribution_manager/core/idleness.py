@@ -28,15 +28,9 @@ class Idleness:
         self._links = links
         self._unchanged_ticks = 0
 
-    @property
-    def shards_per_tick(self) -> int:
-        """For scans that look for the effects of changes."""
-        return IDLE_SHARDS_PER_TICK if self._is_settled else SHARDS_PER_TICK
-
-    @property
-    def measured_per_tick(self) -> int:
-        """For scans that look at the load."""
-        return IDLE_SHARDS_PER_TICK if self.is_idle else SHARDS_PER_TICK
+    def shards_per_tick(self, *, for_load: bool = False) -> int:
+        """A scan looks for the effects of changes, or at the load."""
+        return IDLE_SHARDS_PER_TICK if (self.is_idle if for_load else self._is_settled) else SHARDS_PER_TICK
 
     def note_change(self) -> None:
         self.changes += 1

@@ -91,9 +91,11 @@ class Ownership:
         """The leaders of all shards that this process serves."""
         return [owner.leader for owner in self.owners.values() if owner.leader is not None]
 
-    def some_leaders(self, scan: ShardScan, count: int = 0) -> Iterator[Leader]:
+    def some_leaders(self, scan: ShardScan, *, for_load: bool = False) -> Iterator[Leader]:
         """Those among the shards that the scan looks at in this tick."""
-        return filter(None, map(self.leader, scan.take(self.owners, count or self._env.idleness.shards_per_tick)))
+        return filter(
+            None, map(self.leader, scan.take(self.owners, self._env.idleness.shards_per_tick(for_load=for_load)))
+        )
 
     # --- link events -----------------------------------------------------------------------------------------------
 
@@ -301,7 +303,7 @@ class Ownership:
             if shard in self.owners and self.leader(shard) is None
         }
         under_way = sum(now_ms - began_ms < ADOPTION_SLOT_MS for began_ms in self._adopting.values())
-        scan = self._scan.take(shards, self._env.idleness.shards_per_tick)
+        scan = self._scan.take(shards, self._env.idleness.shards_per_tick())
         while under_way < ADOPTIONS_MAX and (shard := next(scan, None)) is not None:
             known = shards.get(shard)
             if known is None or shard in self.owners or self._leaves_alone(shard, known[0]):

@@ -187,7 +187,7 @@ class Withdraw(Value, frozen=True, tag=7):
     shard: ShardKey = ""
     """Release 0.4 sends it, to keep the order on its interleaved links. Nobody reads it."""
     only_wait: bool = False
-    """The client is still there, and only its wait ends. Release 0.4 ignores this, and replies with EXPIRED."""
+    """The client is still there, and only its wait ends. Only for a manager whose View has ``ends_waits``."""
 
 
 class Handoff(Value, frozen=True, tag=6):

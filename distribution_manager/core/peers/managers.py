@@ -20,7 +20,7 @@ from distribution_manager.core.cluster.manager_messages import (
     WhoOwns,
     Withdraw,
 )
-from distribution_manager.core.environment import ConnectionId, Environment, ReplyTo
+from distribution_manager.core.environment import Environment, ReplyTo
 from distribution_manager.core.failover.heartbeats import Heartbeats
 from distribution_manager.core.failover.partition_detector import PartitionDetector
 from distribution_manager.core.health.health_reports import HealthReports
@@ -53,12 +53,12 @@ class ManagerPeers:
         self._handoffs = handoffs
         self._views = views
         self._placer = placer
-        self._silent_ticks: dict[ConnectionId, int] = {}
+        self._silent_ticks: dict[ReplyTo, int] = {}
         """For each manager that asks. Ticks are counted, because this process may stall as well."""
 
     def tick(self) -> None:
-        for connection in list(self._env.work.replies.deferred):  # Its asker may have stopped sending heartbeats.
-            self._env.work.replies.take_deferred(connection)
+        for asker in list(self._env.work.replies.deferred):  # It may have stopped sending heartbeats.
+            self._env.work.replies.take_deferred(asker)
         self._silent_ticks = {connection: ticks + 1 for connection, ticks in self._silent_ticks.items()}
         for connection in [
             connection for connection, ticks in self._silent_ticks.items() if ticks > ASKER_SILENT_TICKS
@@ -127,5 +127,4 @@ class ManagerPeers:
     def hung_up(self, connection: ReplyTo) -> None:
         """A connection over which another manager asked has ended, or is silent."""
         self._router.askers_gone(lambda way: way == connection)
-        if isinstance(connection, int):
-            self._silent_ticks.pop(connection, None)
+        self._silent_ticks.pop(connection, None)

@@ -148,7 +148,7 @@ class Promoter:
         owners = self._ownership.owners
         if self._scan.at_start:
             self._watched = {shard: watched for shard, watched in self._watched.items() if shard in owners}
-        for leader in self._ownership.some_leaders(self._scan, self._env.idleness.measured_per_tick):
+        for leader in self._ownership.some_leaders(self._scan, for_load=True):
             metadata = self._env.directory.metadata(leader.shard)
             if metadata is not None and not leader.sealed:
                 self._check(leader, for_shard(metadata, leader.shard))

@@ -68,8 +68,6 @@ class Request(msgspec.Struct, eq=False):
     """The shadow that the next receives should name as ``nearby``; "" for their region's own. None: no advice."""
     slot: int = 0
     """Its place while it waits for messages: see deadlines.py. 0: it is due."""
-    wait_was_ended: bool = False
-    """The manager that has its Forward was told to end its wait."""
     parked: int = 0
     """Its number in shard/waiting_receives.py."""
 

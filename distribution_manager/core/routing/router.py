@@ -241,7 +241,7 @@ class Router:
         request.counter = self._counter = self._counter + 1
         mine = self._mine.setdefault(request.shard, _Open())
         mine[request.counter] = request
-        request.answered_below, request.is_unsent = next(iter(mine)), False
+        request.answered_below, request.results_before, request.is_unsent = next(iter(mine)), mine.results, False
 
     def _unlist(self, request: _ClientRequest) -> None:
         by_shard = self._unsent if request.is_unsent else self._mine
@@ -337,9 +337,8 @@ class Router:
             return
         if request.forwarded not in self._forwarded:
             self.wait_ended(request)
-        elif self._env.version >= versions.WITHDRAWALS:
-            request.wait_was_ended = True
-            self._env.send_to_manager(request.route or request.forwarded_to, Withdraw(request.forwarded, "", True))
+        elif self._may_wait_long(request):
+            self._env.send_to_manager(request.forwarded_to, Withdraw(request.forwarded, only_wait=True))
 
     def _stop_waiting(self, request: Request) -> bool:
         """Returns whether it was waiting. Its deadline moves up as well."""
@@ -537,30 +536,24 @@ class Router:
         if message.substitute is not None:
             self._nearby.advised(request.shard, message.substitute)
         if message.verdict is Verdict.NOT_OWNER:
-            self._turned_away(request, owner, message)
+            self._env.directory.hint(request.shard, message.epoch, message.owner)
+            if request.forwarded_to == owner.manager:
+                self._disowned(request.shard, owner)
+                if message.owner != owner:
+                    self._env.directory.refute_hint(request.shard, owner)
+            else:  # the answer is that of a relay
+                self._found_no_way(request)
         elif message.owner == owner or (message.owner and message.verdict in (Verdict.RETRY, _DONE)):
             self._env.directory.hint(request.shard, message.epoch, message.owner)  # it serves before etcd names it
         if message.verdict is _DONE and message.owner and message.owner.manager != request.forwarded_to:
             self.relayed_ms[request.shard] = self._env.now.monotonic_ms
-        if message.verdict is Verdict.EXPIRED and request.wait_was_ended:
-            request.wait_was_ended = False
-            request.finish(Verdict.RETRY)  # release 0.4 has withdrawn it, and only its log knows the result
-        elif message.verdict is not Verdict.DELEGATED:
+        if message.verdict is not Verdict.DELEGATED:
             request.finish(message.verdict, message.result, message.summary)
         elif type(request) is _ClientRequest and not request.is_answered:
             until_ms = self._env.now.monotonic_ms + catch_up_ms(self._env, request, message)
             self._env.later(delivery_timeout_ms(message), lambda: self._missed(request, until_ms))
         else:
             request.finish(_DONE)
-
-    def _turned_away(self, request: Request, owner: ManagerProcess, message: Reply) -> None:
-        self._env.directory.hint(request.shard, message.epoch, message.owner)
-        if request.forwarded_to == owner.manager:
-            self._disowned(request.shard, owner)
-            if message.owner != owner:
-                self._env.directory.refute_hint(request.shard, owner)
-        else:  # the answer is that of a relay
-            self._found_no_way(request)
 
     def _missed(self, request: Request, until_ms: int) -> None:
         if request.finished:
@@ -710,6 +703,7 @@ class Router:
             if request.forwarded:
                 self._forwarded.pop(request.forwarded, None)
             request.finish(Verdict.EXPIRED)
+            self.wait_ended(request)
         self._nearby.sweep()
         self.flow.sweep(request for request in self._deadlines.due if type(request) is _ClientRequest)
         self.relayed_ms = {shard: at_ms for shard, at_ms in self.relayed_ms.items() if now_ms - at_ms < NO_PROGRESS_MS}

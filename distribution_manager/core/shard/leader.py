@@ -531,7 +531,6 @@ class Leader:
         env, replication, results = self._env, self.replication, self._results
         if self._sequencer.blocked:
             self._sequencer.drop_finished()
-            self._receives.drop_finished()
         self._resign_if_doubted()
         if self.deposed:
             return

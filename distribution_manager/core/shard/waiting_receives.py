@@ -184,11 +184,6 @@ class WaitingReceives:
         ready_ms = 0 if self.summary is None else self.summary.next_ready_ms - clock_offset_ms
         return min(next_ms, max(ready_ms, now_ms + 5 * ENTRY_PACE_MS)) if ready_ms > now_ms else next_ms
 
-    def drop_finished(self) -> None:
-        """Forgets requests whose deadline has passed."""
-        for number in [number for number, (request, _) in self.parked.items() if request.finished]:
-            del self.parked[number]
-
     def drain(self) -> list[Request]:
         requests = [request for request, _ in self.parked.values()]
         self.parked.clear()

@@ -150,10 +150,13 @@ def test_polls_are_brief_at_an_owner_of_the_former_release(monkeypatch):
     own = views.own
     monkeypatch.setattr(views, "own", lambda: replace(own(), ends_waits=False))
     world.run(500)
-    _, answers = poll(world, "m2")
+    begun, answers = poll(world, "m2")
     world.run(5_000)
     assert {message.wait_ms for *_, message in world.sent if type(message) is Forward} == {BRIEF_WAIT_MS}
     assert answers == []
+    world.managers["m2"].step(begun.end_wait)
+    assert not traffic(world, BRIEF_WAIT_MS + 100)[Withdraw], "that release would take it for a hang-up"
+    assert [answer[:2] for answer in answers] == [EMPTY]
 
 
 @pytest.mark.parametrize("manager", ["m1", "m2"])
@@ -166,17 +169,9 @@ def test_a_wait_can_be_ended_without_a_log_entry(manager):
     assert [answer[:2] for answer in answers] == [EMPTY]
 
 
-@pytest.mark.parametrize("heeds_only_wait", [True, False])
 @pytest.mark.parametrize("after_ms", range(8))
-def test_an_ended_wait_strands_no_message(monkeypatch, heeds_only_wait, after_ms):
-    """An owner of release 0.4 takes it for a hang-up."""
+def test_an_ended_wait_strands_no_message(after_ms):
     world = serving()
-    router = world.managers["m1"].core.router
-    if not heeds_only_wait:
-        heed = router.withdrawn
-        monkeypatch.setattr(
-            router, "withdrawn", lambda connection, message: heed(connection, Withdraw(message.request))
-        )
     begun, answers = poll(world, "m2")
     world.run(100)
     world.submit(SEND)
