@@ -80,6 +80,7 @@ async def lost_manager(generator: Generator, processes: Processes) -> AsyncItera
 
     await generator.connect(workload.places(REGIONS))
     generator.regions = SURVIVORS
+    await generator.warm_up()  # The producers' connections have been idle for too long while the consumers connected.
     row = await generator.measure(workload.rates[0], lose_manager, LEAD_IN_S)
     row.figures |= figures
     yield row
