@@ -49,6 +49,7 @@ async def large(generator: Generator, processes: Processes) -> AsyncIterator[Row
         await asyncio.sleep(LEAD_IN_S)
 
     await generator.connect(first)
+    await generator.warm_up()  # A manager closes a connection that sends no first request.
     await asyncio.sleep(LEAD_IN_S)
     before_bytes = managers_bytes()
     row = await generator.measure(workload.rates[0], connect_others)
