@@ -150,8 +150,8 @@ BRIEF_WAIT_MS = 1_000
 results in the replicas' memory may be ended after this long, too."""
 PINNED_RESULTS_MAX = 1_000
 """Replicas keep the results of all operations after a manager's oldest open one. After so many, a wait is renewed."""
-ROUND_GAP_MS_MAX = 50
-"""A read-index round waits for the previous one's first quorum, but no longer than this."""
+QUICK_ROUND_MS = 10
+"""After a read-index round that has taken less than this, the next need not wait for a heartbeat."""
 
 # --- ownership -----------------------------------------------------------------------------------------------------
 

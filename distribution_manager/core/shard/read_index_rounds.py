@@ -1,7 +1,7 @@
 """Read-index rounds of all shards together: one message to each node serves every shard that needs a round.
 
-Model: a round has a number and a list of shards. Each shard's ReadIndex counts the answers. As in etcd, the next
-round gathers requests while one is under way. It waits for ROUND_GAP_MS_MAX at most, so no shard holds up the others.
+Model: a round has a number and a list of shards. Each shard's ReadIndex counts the answers. The next round gathers
+requests until the next quick heartbeat, whose frames it shares, unless this one is answered within QUICK_ROUND_MS.
 """
 
 from __future__ import annotations
@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from distribution_manager.core.environment import Environment
-from distribution_manager.core.limits import ROUND_GAP_MS_MAX
+from distribution_manager.core.limits import QUICK_ROUND_MS
 from distribution_manager.core.shard.leader import Leader
+from distribution_manager.core.timers import on_beat
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.limits import SILENCE_BOUND_MS
 from shadowq.protocol.node_messages import Confirm, Confirmed, Token
@@ -29,8 +30,7 @@ class ReadIndexRounds:
         self._number = 0
         self._rounds: dict[int, tuple[int, list[ShardKey]]] = {}
         """When each round began, and for which shards."""
-        self._next_ms = self._timer_ms = 0
-        """The next round begins no earlier than the first. The core is flushed at the second."""
+        self._next_ms = self._timer_ms = 0  # The next round may begin at the first. The core is flushed at the second.
 
     def want(self, shard: ShardKey) -> None:
         """The shard takes part in the next round."""
@@ -49,7 +49,7 @@ class ReadIndexRounds:
         self._waiting = {}
         self._number += 1
         now_ms = self._env.now.monotonic_ms
-        self._next_ms = now_ms + ROUND_GAP_MS_MAX
+        self._next_ms = on_beat(now_ms + 1)
         self._rounds[self._number] = now_ms, [leader.shard for leader in leaders]
         while self._rounds[oldest := next(iter(self._rounds))][0] < now_ms - CONFIRM_KEPT_MS:
             del self._rounds[oldest]
@@ -64,12 +64,13 @@ class ReadIndexRounds:
     def confirmed(self, node: str, message: Confirmed) -> None:
         """A node has answered a round."""
         refused = set(message.refused)
-        _, shards = self._rounds.get(message.round, (0, []))
+        began_ms, shards = self._rounds.get(message.round, (0, []))
+        is_quick = message.round == self._number and self._env.now.monotonic_ms - began_ms < QUICK_ROUND_MS
         for shard in shards:
             leader = self._leader_of(shard)
             if leader is not None and shard in refused:
                 leader.link_up(node)  # it has promised another token: its answer to a Fence says if we were replaced
             elif leader is not None:
                 leader.confirmed_read_index(message.round, node)
-                if message.round == self._number and not leader.read_index.under_way:
+                if is_quick and not leader.read_index.under_way:
                     self._next_ms = 0

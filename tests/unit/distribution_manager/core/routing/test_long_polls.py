@@ -6,10 +6,10 @@ import pytest
 from msgspec.structs import replace
 
 from distribution_manager.core.cluster.manager_messages import Forward, Reply, Verdict, Withdraw
-from distribution_manager.core.limits import BRIEF_WAIT_MS, PINNED_RESULTS_MAX, ROUND_GAP_MS_MAX, WAIT_GRID_MS_MAX
+from distribution_manager.core.limits import BRIEF_WAIT_MS, PINNED_RESULTS_MAX, WAIT_GRID_MS_MAX
 from distribution_manager.core.routing.request import on_grid
 from shadowq.protocol.commands import Batch, ChangeVisibility, Content, Receive, Send
-from shadowq.protocol.limits import OPERATION_HOLD_MS, WAIT_MS_MAX
+from shadowq.protocol.limits import OPERATION_HOLD_MS, PULSE_INTERVAL_MS, WAIT_MS_MAX
 from shadowq.protocol.node_messages import Append, Confirm, Stale
 from tests.cluster.cluster import SHARD
 from tests.cluster.sharded_world import ShardedWorld, bodies
@@ -88,7 +88,7 @@ def test_shards_share_the_rounds_of_short_polls_and_counts():
         world.run(1)
     world.run(300)
     assert len(answers) == 300
-    assert sum(type(message) is Confirm for *_, message in world.sent) <= 3 * (300 // (ROUND_GAP_MS_MAX // 2) + 2)
+    assert sum(type(message) is Confirm for *_, message in world.sent) <= 3 * (300 // PULSE_INTERVAL_MS + 2)
 
 
 def test_the_polls_of_a_frozen_manager_take_no_messages():
