@@ -27,7 +27,7 @@ T = TypeVar("T")
 
 NEW_CONNECTIONS = "(new connections)"
 """It stands in for an access key, so all TLS handshakes together have one key's share."""
-CROWDED_WAIT_MS = ADMISSION_WAIT_MS // 4
+CROWDED_MS, BURST_WAIT_MS = 1_000, 10_000
 BACKLOG_BYTES_MAX = 2 * MIB
 """While a flow has this much waiting for its paths, its further calls get no CPU time."""
 
@@ -95,15 +95,15 @@ class Admission:
     def take_overdue(self, queue: FairQueue[T]) -> list[Waiter[T]]:
         """The calls to refuse. Their wait counts from the end of the last standstill, unless they would expire.
 
-        New connections are refused only while calls wait long, too. Otherwise they are a burst, as in a deploy, and
-        each refused one would come back.
+        While calls do not wait long, new connections are a burst, as in a deploy. Each refused one would come back,
+        so they wait for as long as a client's timeout allows.
         """
         now_ms = self._env.now.monotonic_ms
         firsts = (next(iter(flow.waiters)) for flow in queue.flows.values() if flow.id[0] != NEW_CONNECTIONS)
-        if not queue.is_moving(now_ms) or all(now_ms - first.since_ms < CROWDED_WAIT_MS for first in firsts):
+        if not queue.is_moving(now_ms):
             return []
-        has_moved_long = now_ms - queue.moving_since_ms >= ADMISSION_WAIT_MS
-        before_ms = now_ms - (ADMISSION_WAIT_MS if has_moved_long else ADMISSION_WAIT_MS_MAX)
+        wait_ms = ADMISSION_WAIT_MS if now_ms - queue.moving_since_ms >= ADMISSION_WAIT_MS else ADMISSION_WAIT_MS_MAX
+        before_ms = now_ms - (wait_ms if any(now_ms - one.since_ms >= CROWDED_MS for one in firsts) else BURST_WAIT_MS)
         waiters = (waiter for flow in queue.flows.values() for waiter in flow.waiters)
         overdue = [waiter for waiter in waiters if waiter.since_ms <= before_ms and waiter.refusable]
         for waiter in overdue:

@@ -83,8 +83,9 @@ def test_handshakes_get_one_keys_share_of_a_saturated_manager_and_are_closed_aft
     assert quiet.open.called
 
 
-def test_a_burst_of_handshakes_is_not_refused_while_calls_do_not_wait():
-    manager, connections = Manager(), [Mock(remote=str(number % 50)) for number in range(5_000)]
+@pytest.mark.parametrize(("count", "refuses"), [(5_000, False), (7_000, True)])
+def test_a_burst_of_handshakes_is_refused_only_before_its_clients_time_out(count, refuses):
+    manager, connections = Manager(), [Mock(remote=str(number % 50)) for number in range(count)]
     driver = Mock(enqueue=manager.enqueue, cpu_scheduler=manager.scheduler)
     for connection in connections:
         admit_handshake(driver, connection)
@@ -92,5 +93,6 @@ def test_a_burst_of_handshakes_is_not_refused_while_calls_do_not_wait():
         manager.offer(QUIET)
         manager.scheduler.refuse_overdue()
         assert manager.round(call_ms=15) == 1
-    assert manager.now.monotonic_ms > 8_000
-    assert all(one.open.called and not one.close.called for one in connections)
+    assert 9_000 < manager.now.monotonic_ms < 10_100
+    assert all(one.open.called != one.close.called for one in connections)
+    assert any(one.close.called for one in connections) == refuses
