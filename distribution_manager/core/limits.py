@@ -268,6 +268,7 @@ assert 2 * SHARD_LISTS_INTERVAL_MS < TOMBSTONE_KEPT_MS_MIN, "nodes must have lis
 assert RESULT_BOUND_MS < SILENCE_BOUND_MS < OPERATION_HOLD_MS
 assert ADMISSION_WAIT_MS < ADMISSION_WAIT_MS_MAX < OPERATION_HOLD_MS - 1_000, "an admitted call needs time to commit"
 assert FIRST_LINKS_MS < UNREACHED_MS < OPERATION_HOLD_MS
+assert 2 * ADOPTION_STAGGER_MS < IDLE_AFTER_MS, "the third successor must have its turn at the full pace"
 assert UNSEEN_GRACE_MS > HEARTBEAT_INTERVAL_MS
 assert OPERATION_HOLD_MS + WAIT_MS_MAX + DEADLINE_SLACK_MS + CLOCK_SKEW_MAX_MS < SESSION_IDLE_MS
 assert COMMIT_NOTICE_MS < SHARD_LEAD_MAX_MS, "an owner may learn so late how old its first message is"

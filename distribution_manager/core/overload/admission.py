@@ -28,6 +28,7 @@ T = TypeVar("T")
 NEW_CONNECTIONS = "(new connections)"
 """It stands in for an access key, so all TLS handshakes together have one key's share."""
 CROWDED_MS, BURST_WAIT_MS = 1_000, 10_000
+"""Unless a call has waited for the first of these times, a handshake is refused only after the second."""
 BACKLOG_BYTES_MAX = 2 * MIB
 """While a flow has this much waiting for its paths, its further calls get no CPU time."""
 

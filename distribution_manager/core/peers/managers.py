@@ -60,10 +60,8 @@ class ManagerPeers:
         for asker in list(self._env.work.replies.deferred):  # It may have stopped sending heartbeats.
             self._env.work.replies.take_deferred(asker)
         self._silent_ticks = {connection: ticks + 1 for connection, ticks in self._silent_ticks.items()}
-        for connection in [
-            connection for connection, ticks in self._silent_ticks.items() if ticks > ASKER_SILENT_TICKS
-        ]:
-            self.hung_up(connection)
+        for silent in [one for one, ticks in self._silent_ticks.items() if ticks > ASKER_SILENT_TICKS]:
+            self.hung_up(silent)
 
     def ping(self) -> None:
         for manager, other in self._env.links.managers.items():
