@@ -55,9 +55,8 @@ class LongPoll:
         if self._hung_up:
             return
         command, wait_ms = self.command, 0
-        left_ms = self.until_ms - self.env.now.monotonic_ms
-        if left_ms > 0 and not (command.again or (command.attempt_id and self._first)):
-            wait_ms = left_ms
+        if not (command.again or (command.attempt_id and self._first)):
+            wait_ms = max(0, self.until_ms - self.env.now.monotonic_ms)
         self._first = False
         request = self.router.send(self.shard, command, self._ended, wait_ms=wait_ms, key=self.key, origin=self.origin)
         self._request = None if request.finished else request  # no reference cycle stays

@@ -1,7 +1,7 @@
 """Read-index rounds of all shards together: one message to each node serves every shard that needs a round.
 
 Model: a round has a number and a list of shards. Each shard's ReadIndex counts the answers. The next round gathers
-requests until the next quick heartbeat, whose frames it shares, unless this one is answered within QUICK_ROUND_MS.
+requests until the next quick heartbeat, whose frames it shares, unless this one ends quickly or with none waiting.
 """
 
 from __future__ import annotations
@@ -65,12 +65,13 @@ class ReadIndexRounds:
         """A node has answered a round."""
         refused = set(message.refused)
         began_ms, shards = self._rounds.get(message.round, (0, []))
-        is_quick = message.round == self._number and self._env.now.monotonic_ms - began_ms < QUICK_ROUND_MS
+        is_quick = self._env.now.monotonic_ms - began_ms < QUICK_ROUND_MS
         for shard in shards:
             leader = self._leader_of(shard)
             if leader is not None and shard in refused:
                 leader.link_up(node)  # it has promised another token: its answer to a Fence says if we were replaced
             elif leader is not None:
                 leader.confirmed_read_index(message.round, node)
-                if is_quick and not leader.read_index.under_way:
+                is_over = message.round == self._number and not leader.read_index.under_way
+                if is_over and (is_quick or not (self._waiting or leader.read_index.waiting)):
                     self._next_ms = 0

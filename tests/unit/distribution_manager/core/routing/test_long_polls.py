@@ -199,3 +199,9 @@ def test_polls_that_were_hung_up_leave_the_owner_at_once():
     world.managers["m2"].step(begun.hang_up)
     world.run(100)
     assert world.managers["m1"].leader(SHARD).waiting == 0
+
+
+def test_a_lone_caller_does_not_wait_for_heartbeats():
+    world = serving(delays={way: 8 for node in "bc" for way in (("m1", node), (node, "m1"))})
+    for _ in range(10):
+        assert world.ask(Receive(), within_ms=20)[:2] == EMPTY
