@@ -23,6 +23,7 @@ from distribution_manager.core.events import OutboxRead
 from distribution_manager.core.limits import MESSAGES_PER_ACCEPT_MAX
 from distribution_manager.core.queue_config.queue_attributes import redrive_policy
 from distribution_manager.core.queue_config.shard_layout import places_by_shard
+from distribution_manager.core.queue_config.task_attributes import STATUS_RETENTION
 from distribution_manager.core.recovery.unlisted_queues import UnlistedQueues
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.routing.router import Router
@@ -92,6 +93,8 @@ class _Delivery:
             return
         if target.name == self._source.name:
             run = [_returning(message) for message in run]
+        if STATUS_RETENTION in target.attributes and self._env.version >= versions.RESUMED_WORKFLOWS:
+            run = [msgspec.structs.replace(one, resumes=one.redriven and bool(one.source)) for one in run]
         parts = places_by_shard(target, (message.content.group_id for message in run))
         self._targets_left += len(parts) - 1
         for shard, places in parts.items():

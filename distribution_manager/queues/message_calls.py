@@ -34,9 +34,10 @@ from distribution_manager.queues.errors import (
     QueueUnavailableError,
 )
 from distribution_manager.queues.message_validation import (
+    check_progress,
     check_receive,
     check_references,
-    check_task_texts,
+    check_results,
     content_bytes,
     default_wait_ms,
     errors_of,
@@ -336,6 +337,8 @@ class MessageCalls(QueueFinder):
 
         ``results``: none, or one for each receipt. Raises InvalidMessageError for these.
         """
+        if any(results):
+            check_results(results, self._cluster.version)
 
         def command(places: list[int], handles: list[Handle]) -> Delete:
             loans = tuple(handle for place, handle in zip(places, handles, strict=True) if is_of_loan(receipts[place]))
@@ -366,6 +369,8 @@ class MessageCalls(QueueFinder):
         invocation: Invocation = NO_INVOCATION,
     ) -> Later[list[RefusalReason | None]]:
         """Makes each message visible again after its timeout, counted from now. Otherwise like ``delete``."""
+        if any(progress):
+            check_progress(progress)
         call = self._recorded(invocation)
         attempt = max(invocation[1], FIRST_ATTEMPT) if call else FIRST_ATTEMPT
 
@@ -450,7 +455,7 @@ class MessageCalls(QueueFinder):
     ) -> Later[list[RefusalReason | None]]:
         """Keeps, retries or fails each message, unless another receive has got it. Otherwise like ``delete``."""
         self.check_upgraded()
-        check_task_texts([report.text for report in reports])
+        check_progress([report.text for report in reports])
         if self._cluster.version < versions.TASK_FAILURES:
             reports = [WorkReport(report.course, report.ms, report.text) for report in reports]
 
@@ -472,8 +477,12 @@ class MessageCalls(QueueFinder):
         if not any(texts):
             return ()
         self.check_upgraded()
-        check_task_texts(texts)
         return tuple(texts[place] for place in places)
+
+    @property
+    def version(self) -> int:
+        """The cluster's."""
+        return self._cluster.version
 
     @property
     def knows_retries(self) -> bool:
@@ -521,13 +530,16 @@ class MessageCalls(QueueFinder):
         return outcomes
 
     async def describe(
-        self, queue: QueueMetadata, references: list[tuple[str, str]], principal: Principal
+        self, queue: QueueMetadata, references: list[tuple[str, str]], principal: Principal, *, brief: bool = False
     ) -> list[Status | None]:
-        """The status of each message, linearizably; None if the queue does not know it. Otherwise like ``cancel``."""
+        """The status of each message, linearizably; None if the queue does not know it. Otherwise like ``cancel``.
+
+        ``brief``: without large results.
+        """
         self.check_upgraded()
         check_references(references)
         statuses: list[Status | None] = [None] * len(references)
-        for places, result in await self._refer(queue, Describe, references, principal):
+        for places, result in await self._refer(queue, partial(Describe, brief=brief), references, principal):
             assert isinstance(result, Statuses), "a Describe is answered by Statuses"
             for place, status in zip(places, result.found, strict=True):
                 statuses[place] = statuses[place] or status

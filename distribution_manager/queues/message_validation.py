@@ -23,6 +23,7 @@ from distribution_manager.queues.errors import (
 )
 from distribution_manager.queues.results import RefusalReason
 from distribution_manager.queues.text_validation import find_invalid_character, is_xml_text, utf8_length
+from shadowq.protocol import versions
 from shadowq.protocol.commands import Content
 from shadowq.protocol.limits import (
     ATTRIBUTE_NAME_CHARACTERS_MAX,
@@ -37,7 +38,9 @@ from shadowq.protocol.limits import (
     WAIT_MS_MAX,
 )
 from shadowq.text.quoting import excerpt
-from shadowq.v1 import FUNCTION, FUNCTIONS, TEXT_BYTES_MAX
+from shadowq.v1 import FUNCTION, FUNCTIONS, RESULT_BYTES_MAX, TEXT_BYTES_MAX
+
+UNTIL_VERSION_5 = "until an operator has finished the upgrade from release 0.4: shadowq upgrade --finish"
 
 USER_ATTRIBUTE = "message (user) attribute"
 
@@ -154,13 +157,27 @@ def check_receive(max_messages: int, visibility_timeout_ms: int | None, wait_ms:
         raise InvalidReceiveError(f"A receive waits for at most {WAIT_MS_MAX} ms, not {wait_ms}.")
 
 
-def check_task_texts(texts: Sequence[str]) -> None:
-    """For progress and results. Raises InvalidMessageError."""
-    for text in texts:
-        if not is_xml_text(text):
-            raise InvalidMessageError("Progress and results may only have the characters of a message body.")
-        if (size := utf8_length(text)) > TEXT_BYTES_MAX:
-            raise InvalidMessageError(f"Progress and results have at most {TEXT_BYTES_MAX} bytes, not {size}.")
+def check_progress(texts: Sequence[str]) -> None:
+    """Raises InvalidMessageError."""
+    if (size := max(_task_text_sizes(texts), default=0)) > TEXT_BYTES_MAX:
+        raise InvalidMessageError(f"Progress has at most {TEXT_BYTES_MAX} bytes, not {size}.")
+
+
+def check_results(texts: Sequence[str], version: int) -> None:
+    """``texts``: those of one call. ``version``: the cluster's. Raises InvalidMessageError."""
+    sizes = _task_text_sizes(texts)
+    if (size := max(sizes, default=0)) > RESULT_BYTES_MAX:
+        raise InvalidMessageError(f"A result has at most {RESULT_BYTES_MAX} bytes, not {size}.")
+    if size > TEXT_BYTES_MAX and version < versions.LARGE_RESULTS:
+        raise InvalidMessageError(f"A result has at most {TEXT_BYTES_MAX} bytes, not {size}, {UNTIL_VERSION_5}")
+    if sum(sizes) > MESSAGE_BYTES_MAX:
+        raise InvalidMessageError(f"The results of a batch have at most {MESSAGE_BYTES_MAX} bytes, not {sum(sizes)}.")
+
+
+def _task_text_sizes(texts: Sequence[str]) -> list[int]:
+    if not all(map(is_xml_text, texts)):
+        raise InvalidMessageError("Progress and results may only have the characters of a message body.")
+    return list(map(utf8_length, texts))
 
 
 def check_references(references: Sequence[tuple[str, str]]) -> None:

@@ -119,6 +119,9 @@ class _RedriveRun:
         self._outbox_changed_s = 0.0
         self._after: dict[ShardKey, int] = {}
         """In each shard, the key of the message after which the next ``Redrive`` goes on."""
+        self._left: dict[ShardKey, int] = {}
+        """How many of each shard's messages it may still move: as many as were there at first, the oldest first.
+        Otherwise a message that fails again at once would go round for ever."""
         self._outbox_max = OUTBOX_MAX
         self._empty_rounds = 0
         """How often in a row the whole queue had nothing to move."""
@@ -161,7 +164,9 @@ class _RedriveRun:
         self._outbox_max = max(1, min(OUTBOX_MAX, OUTBOX_BYTES_MAX // max(1, average_bytes)))
         if outbox > self._outbox_max:
             return False, False
-        moved = await self._move([shard for shard, summary in summaries.items() if summary.held])
+        for shard, summary in summaries.items():
+            self._left.setdefault(shard, summary.held)
+        moved = await self._move([shard for shard, summary in summaries.items() if summary.held and self._left[shard]])
         if moved.count or outbox:
             self._empty_rounds = 0
         if moved.count or moved.remaining or outbox:
@@ -172,10 +177,12 @@ class _RedriveRun:
         """One batch, from as many of the shards as it takes."""
         count = remaining = through = 0
         for shard in shards:
-            command = Redrive(self._task.task, self._batch() - count, self._task.destination, self._after.get(shard, 0))
+            task, wanted = self._task, min(self._batch() - count, self._left[shard])
+            command = Redrive(task.task, wanted, task.destination, self._after.get(shard, 0), task.started_ms)
             _, _, moved = await self._queues.execute(self._queue, shard, command, INTERNAL)
             assert isinstance(moved, Redriven), "a Redrive is answered by Redriven"
             self._moved += moved.count
+            self._left[shard] -= moved.count
             self._after[shard] = moved.through
             count, remaining, through = count + moved.count, remaining + moved.remaining, through or moved.through
             if count >= self._batch():
@@ -191,7 +198,7 @@ class _RedriveRun:
         if self._empty_rounds < 2:
             return False
         summaries = await self._queues.summarize_all(self._queue)
-        if any(summary.ready for summary in summaries.values()) and not self._task.destination:
+        if any(one.ready and self._left.get(shard) for shard, one in summaries.items()) and not self._task.destination:
             await self._end(FAILED, SOURCE_UNKNOWN)
         else:
             await self._end(COMPLETED)

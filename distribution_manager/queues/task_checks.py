@@ -61,9 +61,10 @@ class TaskChecks:
         return checked
 
     async def _message(self, queue: QueueMetadata, content: Content, asker: Asker) -> Content:
-        content = with_options(content, queue.attributes, self._driver.now().clock_ms, fifo=queue.fifo)
+        unix_ms, version = self._driver.now().clock_ms, self._driver.cluster.version
+        content = with_options(content, queue.attributes, unix_ms, fifo=queue.fifo, version=version)
         if content.task is not None:
-            if self._driver.cluster.version < versions.TASKS:
+            if version < versions.TASKS:
                 raise invalid_option(content, "", NEEDS_UPGRADE)
             if content.task.reply_to and not await self._open(content.task.reply_to, "SendMessage", asker):
                 raise invalid_option(content, "reply-to", "Must be the name, URL or ARN of a queue that exists.")
@@ -93,7 +94,7 @@ class TaskChecks:
     def combination(self, queue_name: str, attributes: Mapping[str, str]) -> None:
         """``attributes``: all that the queue will have. Raises InvalidAttributeError."""
         if any(map(is_task_attribute, attributes)):
-            check_combination(queue_name, attributes, self._driver.now().clock_ms)
+            check_combination(queue_name, attributes, self._driver.now().clock_ms, self._driver.cluster.version)
 
     async def _open(self, name: str, action: str, asker: Asker | None) -> bool:
         """Returns whether the queue exists."""

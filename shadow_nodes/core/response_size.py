@@ -27,7 +27,7 @@ def result_bytes(result: Result | None) -> int:
 
 def _status_bytes(status: Status) -> int:
     texts = status.reason, status.progress, status.result, *status.waits_for
-    return MESSAGE_WEIGHT_BYTES + sum(map(len, texts)) + failures_bytes(status.failures)
+    return MESSAGE_WEIGHT_BYTES + sum(map(len, texts)) + status.result_apart + failures_bytes(status.failures)
 
 
 def first_that_fit(messages: Iterable[OutboxMessage]) -> list[OutboxMessage]:

@@ -146,10 +146,12 @@ class OutboxMessage(Value, frozen=True):
     """When it was first received; 0 if it never was."""
     copy: bool = False
     """It was made for the target, and is dropped if there is none. It counts as ``redriven``, but keeps its id."""
+    resumes: bool = False
+    """It is redriven to a queue that keeps statuses, so it keeps its id. Only in an Accept, and since version 5."""
 
     def id_at_target(self, session: int, counter: int, place: int) -> tuple[int, int, int]:
         """Its message id in the target queue, where this operation's Accept has it at index ``place``."""
-        return (session, counter, place) if self.redriven and not self.copy else self.message_id
+        return (session, counter, place) if self.redriven and not (self.copy or self.resumes) else self.message_id
 
 
 class ReplicaSet(Value, frozen=True):
@@ -396,13 +398,14 @@ class Redrive(Value, frozen=True, tag=12):
 
     ``target`` "" sends each message back to the queue that it was dead-lettered from. Messages that were sent to this
     queue directly stay. There may be many, so such a task goes through the queue by key; each step starts behind
-    ``after``.
+    ``after``. ``began_unix_ms``, since version 5: when the task began; see ``TaskOptions.unmet_unix_ms``.
     """
 
     task: str
     max_messages: int
     target: str = ""
     after: int = 0
+    began_unix_ms: int = 0
 
 
 OUTSIDE = "*"
@@ -458,6 +461,8 @@ class Describe(Value, frozen=True, tag=17):
     """Asks for the status of messages. ``references``: see Cancel. Since version 2."""
 
     references: list[tuple[str, str]]
+    brief: bool = False
+    """Large results are left out."""
 
 
 class Report(Value, frozen=True, tag=26):

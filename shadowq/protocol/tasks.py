@@ -19,12 +19,16 @@ STRICT_ADVANTAGE_MS = 1 << 40
 
 ANY_SHARD_KEY_PREFIX = "shadowq.any-shard:"
 """A unique key that begins so holds only within the shard that takes its message."""
+EXCLUSIVE_KEY_PREFIX = "shadowq.exclusive:"
+"""A unique key that begins so is taken until its message has ended, whatever ``TaskRules.unique_ms`` is."""
 
 
 class TaskOptions(Value, frozen=True):
     """What one message asks for. 0 and "" ask for nothing.
 
     ``after``: ids or names of messages in the same group. ``reply_to``: a queue's name.
+    ``unmet_unix_ms``, since version 5: it has left a queue while it still waited for ``after``. Dependencies that
+    failed until this time may yet be redriven.
     """
 
     priority: int = PRIORITY_NORMAL
@@ -37,6 +41,7 @@ class TaskOptions(Value, frozen=True):
     reply_to: str = ""
     estimate_ms: int = 0
     first_progress: str = ""
+    unmet_unix_ms: int = 0
 
     @property
     def needs_fixed_shard(self) -> bool:
@@ -50,9 +55,11 @@ class TaskOptions(Value, frozen=True):
         return TaskOptions(
             self.priority,
             name=self.name,
+            after=self.after if self.unmet_unix_ms else (),
             reply_to=self.reply_to,
             estimate_ms=self.estimate_ms,
             first_progress=self.first_progress,
+            unmet_unix_ms=self.unmet_unix_ms,
         )
 
 
@@ -148,8 +155,12 @@ class WorkReport(Value, frozen=True):
     error: str = ""
     """With RETRY or FAIL, as is ``traceback``: see Failure."""
     traceback: str = ""
+    snoozed: bool = False
+    """With ``unstarted``: the task itself has asked to wait, so it does not expire meanwhile. Since version 5."""
 
 
+NO_REPORT = "no report: its consumer has died, lost its connection, or let the visibility timeout end"
+"""The error of an attempt that no worker has reported on."""
 FAILURE_ATTRIBUTE = "shadowq.failure"
 """Of a task's dead letter: JSON with its status's ``reason`` and ``failures``."""
 
@@ -195,6 +206,7 @@ class Status(Value, frozen=True):
 
     ``reason``: what it waits for, or why it has failed. ``unix_ms``: until when it is delayed or in flight, or when it
     has ended. ``consumer``: who received it last. ``waits_for``: ids of messages.
+    ``result_apart``, since version 5: the length of a result that has a row of its own. It never leaves a node.
     """
 
     message_id: str
@@ -209,6 +221,7 @@ class Status(Value, frozen=True):
     result: str = ""
     waits_for: tuple[str, ...] = ()
     failures: tuple[Failure, ...] = ()
+    result_apart: int = 0
 
     def for_clients(self) -> dict[str, object]:
         """The JSON object of answers and notices. Empty values are left out."""

@@ -15,7 +15,7 @@ from __future__ import annotations
 from shadowq.protocol.errors import ProtocolError
 
 OLDEST = 1
-NEWEST = 4
+NEWEST = 5
 
 # --- release 0.2 -----------------------------------------------------------------------------------------------------
 
@@ -124,6 +124,20 @@ LOG_AGE = 4
 """Log entries have a maximum age."""
 LOST_MESSAGES = 4
 """A content that is damaged on every replica gets a stand-in, which nobody receives (damage.py)."""
+
+# --- release 0.5 -----------------------------------------------------------------------------------------------------
+
+RESUMED_WORKFLOWS = 5
+"""A redriven task keeps its id and its dependencies (tasks/dependencies.py). A status is kept while its dead letter, or
+a task that depends on it, may still run (tasks/ended_tasks.py)."""
+TASK_RETENTION = 5
+"""A task that expires becomes a dead letter. It does not expire while it runs, or waits for a retry or for another task
+(tasks/retention.py). Delays and retries may be as long as a year."""
+LARGE_RESULTS = 5
+"""Results may be larger than progress, and then have rows of their own (tasks/ended_tasks.py)."""
+EXCLUSIVE_KEYS = 5
+"""A unique key can be held until its task ends, whatever the queue says, also in a FIFO queue (EXCLUSIVE_KEY_PREFIX).
+The unique key of a schedule may be any text."""
 
 
 class WrongReleaseError(ProtocolError):

@@ -11,7 +11,8 @@ TASKS_MAX: Final = 1_000
 SUBMIT_MAX: Final = 100
 """So many ids fit into the details of an error."""
 TEXT_BYTES_MAX: Final = 8_192
-"""Of a task's progress, and of its result."""
+"""Of a task's progress. Also of its result, until an upgrade from release 0.4 is finished."""
+RESULT_BYTES_MAX: Final = 256 * 1024
 ERROR_BYTES_MAX: Final = 500
 TRACEBACK_BYTES_MAX: Final = 4_000
 WATCHED_MAX: Final = 100
@@ -19,7 +20,10 @@ QUEUES_MAX: Final = 100
 RECALLS_MAX: Final = 4
 """Failed streams that a new one recalls."""
 WEIGHT_MAX: Final = 100
-RETRY_S_MAX: Final = 12 * 3600
+RETRY_S_MAX: Final = 366 * 86_400
+"""The longest delay of a new task, or of a retry."""
+RETRY_S_MAX_VERSION_4: Final = 12 * 3600
+"""Until an upgrade from release 0.4 is finished."""
 
 HEARTBEATS_PER_LEASE: Final = 3
 HEARTBEAT_S_DEFAULT: Final = 5.0
@@ -38,3 +42,6 @@ FUNCTIONS = "Functions"
 DECLARATIONS = "Declarations"
 """The queue attribute by which workers tell old code from new: shadowq/worker/queue_declarations.py."""
 FUNCTIONS_BYTES_MAX = 4_096
+
+NO_RESULT = "shadowq.no-result: "
+"""The stored result of a task that has succeeded begins so if its own could not be stored. No JSON begins so."""

@@ -306,16 +306,18 @@ class Done(_message.Message):
     def __init__(self, result: _Optional[str] = ...) -> None: ...
 
 class Retry(_message.Message):
-    __slots__ = ("delay", "progress", "unstarted", "failure")
+    __slots__ = ("delay", "progress", "unstarted", "failure", "snoozed")
     DELAY_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_FIELD_NUMBER: _ClassVar[int]
     UNSTARTED_FIELD_NUMBER: _ClassVar[int]
     FAILURE_FIELD_NUMBER: _ClassVar[int]
+    SNOOZED_FIELD_NUMBER: _ClassVar[int]
     delay: _duration_pb2.Duration
     progress: str
     unstarted: bool
     failure: Failure
-    def __init__(self, delay: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., progress: _Optional[str] = ..., unstarted: bool = ..., failure: _Optional[_Union[Failure, _Mapping]] = ...) -> None: ...
+    snoozed: bool
+    def __init__(self, delay: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., progress: _Optional[str] = ..., unstarted: bool = ..., failure: _Optional[_Union[Failure, _Mapping]] = ..., snoozed: bool = ...) -> None: ...
 
 class Failed(_message.Message):
     __slots__ = ("reason", "failure")
@@ -340,7 +342,7 @@ class WorkResponse(_message.Message):
     def __init__(self, tasks: _Optional[_Iterable[_Union[Task, _Mapping]]] = ..., answers: _Optional[_Iterable[_Union[Answer, _Mapping]]] = ..., stopped: bool = ..., stream: _Optional[str] = ..., recalled: bool = ...) -> None: ...
 
 class Task(_message.Message):
-    __slots__ = ("queue", "id", "receipt", "body", "metadata", "binary_metadata", "group", "name", "attempt", "progress", "time_left", "traceparent", "receive", "partial", "lost_attempts", "attempts_max")
+    __slots__ = ("queue", "id", "receipt", "body", "metadata", "binary_metadata", "group", "name", "attempt", "progress", "time_left", "traceparent", "receive", "partial", "lost_attempts", "attempts_max", "offered_s")
     class MetadataEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -371,6 +373,7 @@ class Task(_message.Message):
     PARTIAL_FIELD_NUMBER: _ClassVar[int]
     LOST_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     ATTEMPTS_MAX_FIELD_NUMBER: _ClassVar[int]
+    OFFERED_S_FIELD_NUMBER: _ClassVar[int]
     queue: str
     id: str
     receipt: str
@@ -387,7 +390,8 @@ class Task(_message.Message):
     partial: bool
     lost_attempts: int
     attempts_max: int
-    def __init__(self, queue: _Optional[str] = ..., id: _Optional[str] = ..., receipt: _Optional[str] = ..., body: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., binary_metadata: _Optional[_Mapping[str, bytes]] = ..., group: _Optional[str] = ..., name: _Optional[str] = ..., attempt: _Optional[int] = ..., progress: _Optional[str] = ..., time_left: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., traceparent: _Optional[str] = ..., receive: _Optional[int] = ..., partial: bool = ..., lost_attempts: _Optional[int] = ..., attempts_max: _Optional[int] = ...) -> None: ...
+    offered_s: int
+    def __init__(self, queue: _Optional[str] = ..., id: _Optional[str] = ..., receipt: _Optional[str] = ..., body: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., binary_metadata: _Optional[_Mapping[str, bytes]] = ..., group: _Optional[str] = ..., name: _Optional[str] = ..., attempt: _Optional[int] = ..., progress: _Optional[str] = ..., time_left: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., traceparent: _Optional[str] = ..., receive: _Optional[int] = ..., partial: bool = ..., lost_attempts: _Optional[int] = ..., attempts_max: _Optional[int] = ..., offered_s: _Optional[int] = ...) -> None: ...
 
 class Answer(_message.Message):
     __slots__ = ("receipt", "code", "message")

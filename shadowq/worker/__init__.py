@@ -6,8 +6,8 @@ from shadowq.worker.channels import ClientError
 from shadowq.worker.client import Client, Counts, Failure, NewTask, Status, redrive_policy
 from shadowq.worker.current import current_task
 from shadowq.worker.functions import Function, Queue
-from shadowq.worker.jobs import Job, TaskFailed
-from shadowq.worker.task import Fail, Retry, Task
+from shadowq.worker.jobs import Job, ResultUnavailable, TaskFailed
+from shadowq.worker.task import Fail, Retry, Snooze, Task
 from shadowq.worker.tokens import watch_token
 from shadowq.worker.worker import Next, Worker
 
@@ -24,7 +24,9 @@ __all__ = [
     "NewTask",
     "Next",
     "Queue",
+    "ResultUnavailable",
     "Retry",
+    "Snooze",
     "Status",
     "Task",
     "TaskFailed",

@@ -25,6 +25,7 @@ from shadowq.text.quoting import excerpt
 from shadowq.v1 import MESSAGE_BYTES_MAX, SUBMIT_MAX
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.v1.order import order_problem
+from shadowq.v1.unique_keys import stored_key
 from shadowq.worker.channels import Channels, ClientError, Manager, client_error, is_throttled, pause_before_retry
 from shadowq.worker.task import text_of
 from shadowq.worker.tokens import Key, key_from_environment
@@ -66,6 +67,8 @@ class NewTask:
                 fields[name] = [value]
             elif name in ("delay", "estimate") and isinstance(value, int | float):
                 fields[name] = timedelta(seconds=value)
+            elif name == "unique_key" and isinstance(value, str):
+                fields[name] = stored_key(value, with_commas=True)
             elif isinstance(value, datetime):
                 fields[name] = value.astimezone()
         if metadata := options.get("metadata"):

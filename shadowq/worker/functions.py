@@ -15,8 +15,10 @@ from functools import partial, update_wrapper
 from typing import Any, Generic, ParamSpec, Protocol, TypeVar, Unpack, overload
 
 from shadowq.client.backoff import Backoff
+from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX
 from shadowq.text.quoting import excerpt
-from shadowq.v1 import FUNCTION, FUNCTIONS
+from shadowq.v1 import FUNCTION, FUNCTIONS, NO_RESULT
+from shadowq.v1.unique_keys import key_of_function
 from shadowq.worker.background_loop import Call
 from shadowq.worker.blocking import BlockingClient, run, run_async
 from shadowq.worker.client import Client, NewTask, Options, redrive_policy
@@ -24,7 +26,7 @@ from shadowq.worker.handler import DEFAULT_BACKOFF, Handler, NotHere, check_func
 from shadowq.worker.jobs import Job
 from shadowq.worker.queue_declarations import SCHEDULE_PREFIX, Declaration, names_in
 from shadowq.worker.serialization import Signature, json_text, read_body
-from shadowq.worker.task import Fail, Task, text_of
+from shadowq.worker.task import Fail, Task, Unstorable, text_of
 
 ATTEMPTS_DEFAULT = 5
 ATTEMPTS_MAX = 999
@@ -47,8 +49,19 @@ class Submitter(Generic[P, R]):
     _client: BlockingClient = field(default_factory=BlockingClient)
     _options: Options = field(default_factory=Options)
 
-    def using(self, *, client: BlockingClient | None = None, **options: Unpack[Options]) -> Submitter[P, R]:
-        """``mail.using(delay=60, priority=5).submit(order)``"""
+    def using(
+        self, *, client: BlockingClient | None = None, shared_key: str = "", **options: Unpack[Options]
+    ) -> Submitter[P, R]:
+        """``mail.using(delay=60, priority=5).submit(order)``
+
+        A ``unique_key`` belongs to this function. A ``shared_key`` is one for all tasks of the queue.
+        """
+        if shared_key and "unique_key" in options:
+            raise ValueError("give unique_key or shared_key, not both")
+        if shared_key:
+            options["unique_key"] = shared_key
+        elif (key := options.get("unique_key")) and isinstance(key, str):
+            options["unique_key"] = key_of_function(self.name, key)
         if FUNCTION in options.get("metadata", {}):
             raise ValueError(f"the metadata entry {FUNCTION!r} is reserved: it holds the function's name")
         return Submitter(self.name, self._queue, self._signature, client or self._client, self._options | options)
@@ -92,13 +105,20 @@ class Function(Submitter[P, R], Generic[P, R, D]):
     def _handle(self, task: Task) -> Any:
         function: Callable[..., object] = self._function
         result = function(**self._signature.arguments(task.body))
-        return self._awaited(result) if inspect.isawaitable(result) else self._signature.result_text(result)
+        return self._awaited(result) if inspect.isawaitable(result) else self._result(result)
 
     async def _handle_async(self, task: Task) -> object:
         return await self._handle(task)
 
-    async def _awaited(self, result: Awaitable[object]) -> str:
-        return self._signature.result_text(await result)
+    async def _awaited(self, result: Awaitable[object]) -> str | Unstorable:
+        return self._result(await result)
+
+    def _result(self, value: object) -> str | Unstorable:
+        """Hooks and middleware must see a success. They could roll the work back otherwise."""
+        try:
+            return self._signature.result_text(value)
+        except Unstorable as error:
+            return error
 
 
 class Decorator(Protocol):
@@ -128,11 +148,17 @@ class Queue:
         timeout_s: float | None = None,
         cron: str = "",
         time_zone: str = "UTC",
+        overlap: bool = True,
     ) -> Decorator:
-        """``name``: by default the function's. Stored tasks have it, so keep it when you rename the function."""
+        """``name``: by default the function's. Stored tasks have it, so keep it when you rename the function.
+
+        ``overlap`` False: the schedule skips its runs while an earlier one has not ended.
+        """
         if not isinstance(name, str):
             raise TypeError("write the decorator with parentheses: @queue.task()")
         check_range("attempts", attempts, 1, ATTEMPTS_MAX)
+        if not (overlap or cron):
+            raise ValueError("overlap=False is for a function with cron=. For other calls, use a unique_key")
 
         def register(function: Callable[..., Any], /) -> Any:
             check_function(function, process=self.fallback.process)
@@ -142,7 +168,7 @@ class Queue:
             if made.name in self._handlers:
                 raise ValueError(f"queue {self.name} has a function {made.name} already: give one of them a name=")
             if cron:
-                self._schedule(made, cron, time_zone)
+                self._schedule(made, cron, time_zone, overlap=overlap)
             handle = made._handle_async if inspect.iscoroutinefunction(function) else made._handle
             self._handlers[made.name] = replace(
                 self.fallback,
@@ -172,13 +198,14 @@ class Queue:
             signature.types()
         await self.declaration().apply(client, force=force)
 
-    def _schedule(self, function: Submitter[..., Any], cron: str, time_zone: str) -> None:
+    def _schedule(self, function: Submitter[..., Any], cron: str, time_zone: str, *, overlap: bool) -> None:
         try:
             body = json_text(function._signature.body((), {}))
         except TypeError as error:
             raise TypeError(f"cron passes no arguments: {error}") from None
         zone = {} if time_zone == "UTC" else {"timeZone": time_zone}  # as the queue stores it
-        schedule = {"cron": cron, "body": body, **zone, "attributes": {FUNCTION: function.name}}
+        key = {} if overlap else {"shadowq.unique-key": EXCLUSIVE_KEY_PREFIX + function.name}
+        schedule = {"cron": cron, "body": body, **zone, "attributes": {FUNCTION: function.name, **key}}
         self._schedules[SCHEDULE_PREFIX + function.name] = text_of(schedule)
 
     async def _leave_to_others(self, task: Task, client: Client) -> None:
@@ -200,6 +227,8 @@ async def fetch_results(task: Task, client: Client) -> None:
     if not body.results:
         return
     async for parent in client.watch(task.queue, *body.parents, group=task.group):
+        if parent.result.startswith(NO_RESULT):
+            raise Fail(f"it needs the result of task {parent.task}: {parent.result.removeprefix(NO_RESULT)}")
         if parent.state == "done":
             texts[parent.task] = parent.result or "null"
         elif parent.ended:

@@ -36,8 +36,11 @@ class Handler:
         return inspect.iscoroutinefunction(self.function)
 
     def is_exhausted(self, attempt: int, lost_attempts: int) -> bool:
-        """A last attempt that died beside other tasks is granted again: one of those may have caused the crash."""
-        return 0 < self.attempts < attempt - (lost_attempts == 1)
+        """A task that failed in its last attempt was given up then. So this one has lost an attempt to its workers.
+
+        It gets one more, unless it has crashed them twice in a row, the second time while it ran alone.
+        """
+        return 0 < self.attempts < attempt - (lost_attempts <= 1)
 
 
 def check_function(function: Callable[..., object], *, process: bool) -> None:

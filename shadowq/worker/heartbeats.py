@@ -5,13 +5,17 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable
 from dataclasses import dataclass
+from itertools import islice
 
 from shadowq.client.leases import Lease, LeaseTable, report_timeout_s
-from shadowq.v1 import HEARTBEAT_S_MAX, HEARTBEATS_PER_LEASE
+from shadowq.v1 import HEARTBEAT_S_MAX, HEARTBEATS_PER_LEASE, MESSAGE_BYTES_MAX, TEXT_BYTES_MAX
 from shadowq.v1 import tasks_pb2 as pb
+from shadowq.worker.older_clusters import within_older_limits
 
 REPORTS_PER_REQUEST = 250
-"""With the longest texts, they fill three quarters of a request."""
+"""With the longest progress and failures, they fill three quarters of a request."""
+RESULTS_PER_REQUEST_BYTES = MESSAGE_BYTES_MAX // 8
+"""A request ends with the report that brings its large results to this size."""
 STRETCH_MAX = 6.0
 """Under load, heartbeats are up to so many times as far apart."""
 STRETCH_STEP = 1.4
@@ -21,6 +25,7 @@ DELAYS_PER_HEARTBEAT = 4
 
 class AnswerCode(enum.IntEnum):
     OK = 0
+    INVALID_ARGUMENT = 3
     RESOURCE_EXHAUSTED = 8
     INTERNAL = 13
     UNAVAILABLE = 14
@@ -31,13 +36,17 @@ _PASSING = frozenset({AnswerCode.RESOURCE_EXHAUSTED, AnswerCode.INTERNAL, Answer
 
 @dataclass(eq=False)
 class TaskLease(Lease[pb.Report]):
-    """``on_lost``: gets the reason. ``unsaved``: progress that the queue has not confirmed. ``sent``: the last sent."""
+    """``on_lost``: gets the reason. ``unsaved``: progress that the queue has not confirmed. ``sent``: the last sent.
+
+    ``result_bytes``: the size of its outcome, if that has a large result.
+    """
 
     queue: str
     receipt: str
     on_lost: Callable[[str], None]
     unsaved: str = ""
     sent: str = ""
+    result_bytes: int = 0
 
     @property
     def key(self) -> str:
@@ -55,13 +64,19 @@ class Reports(LeaseTable[TaskLease]):
         lease.outcome = outcome
         if outcome.HasField("done"):
             self.add(lease)
+            if (size_bytes := outcome.ByteSize()) > TEXT_BYTES_MAX:
+                lease.result_bytes = size_bytes
         elif outcome.HasField("retry"):
             outcome.retry.progress = lease.unsaved
         self.report_soon(lease)
 
     def take_reports(self, now_s: float) -> list[pb.Report]:
-        reports = []
-        for lease in self.take_due(now_s, REPORTS_PER_REQUEST):
+        reports, count, size_bytes = [], 0, 0
+        for lease in islice(self._due, REPORTS_PER_REQUEST):
+            count, size_bytes = count + 1, size_bytes + lease.result_bytes
+            if size_bytes >= RESULTS_PER_REQUEST_BYTES:
+                break
+        for lease in self.take_due(now_s, count):
             lease.sent = lease.unsaved
             reports.append(
                 lease.outcome or pb.Report(queue=lease.queue, receipt=lease.receipt, working={"progress": lease.sent})
@@ -73,6 +88,8 @@ class Reports(LeaseTable[TaskLease]):
         if answer.code in _PASSING:
             self.failed(lease)
             return
+        if answer.code == AnswerCode.INVALID_ARGUMENT and lease.outcome and self._sent[lease][0] is lease.outcome:
+            lease.outcome = within_older_limits(lease.outcome, answer.message)
         self.answered(lease, refused=refused)
         if refused and lease.receipt not in self.held:
             lease.on_lost(answer.message)

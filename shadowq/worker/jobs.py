@@ -8,6 +8,7 @@ from functools import partial
 from typing import Generic, NoReturn, TypeVar, cast
 
 from shadowq.protocol.errors import ShadowQError
+from shadowq.v1 import NO_RESULT
 from shadowq.worker.blocking import BlockingClient, run_async
 from shadowq.worker.client import Client, Status
 
@@ -29,6 +30,10 @@ class TaskFailed(ShadowQError):
         return "\n".join([text, *(last.traceback.rstrip() or last.error for last in status.failures[-1:])])
 
 
+class ResultUnavailable(ShadowQError):
+    """The task has succeeded, but what it returned could not be stored. Do not submit it again."""
+
+
 @dataclass(frozen=True)
 class Job(Generic[R_co]):
     """Every method raises ClientError. Those that begin with "a" are for ``async`` code."""
@@ -45,7 +50,7 @@ class Job(Generic[R_co]):
         return cast("R_co", Output(self.queue, self.group, self.id))
 
     def result(self, timeout_s: float | None = None) -> R_co:
-        """Waits for the result. Raises TaskFailed, TimeoutError."""
+        """Waits for the result. Raises TaskFailed, ResultUnavailable, TimeoutError."""
         return self._result_in(self._client.wait(self.queue, self.id, group=self.group, timeout_s=timeout_s))
 
     async def aresult(self) -> R_co:
@@ -71,6 +76,8 @@ class Job(Generic[R_co]):
     def _result_in(self, status: Status) -> R_co:
         if status.state != "done":
             raise TaskFailed(status)
+        if status.result.startswith(NO_RESULT):
+            raise ResultUnavailable(f"task {status.task}: {status.result.removeprefix(NO_RESULT)}")
         return self._decode(status.result)
 
 

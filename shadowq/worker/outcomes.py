@@ -7,13 +7,14 @@ import os
 from datetime import timedelta
 from traceback import TracebackException
 
-from shadowq.v1 import ERROR_BYTES_MAX, TEXT_BYTES_MAX, TRACEBACK_BYTES_MAX
+from shadowq.v1 import ERROR_BYTES_MAX, NO_RESULT, RESULT_BYTES_MAX, TEXT_BYTES_MAX, TRACEBACK_BYTES_MAX
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.v1.texts import fitted
 from shadowq.worker.handler import Handler
-from shadowq.worker.task import Fail, Retry, Task, short_text_of, unstorable
+from shadowq.worker.task import Fail, Retry, Task, Unstorable, short_text_of, unstorable
 
 NO_ATTEMPT_LEFT = "no attempt is left"
+STOPPED = "interrupted: its worker has stopped"
 _OWN_FILES = os.path.dirname(__file__) + os.sep
 
 log = logging.getLogger("shadowq.worker")
@@ -35,15 +36,26 @@ def failure_of(error: BaseException) -> pb.Failure:
 
 
 def done(result: object) -> pb.Report:
+    """Raises Unstorable."""
+    if isinstance(result, Unstorable):
+        raise result
     report = pb.Report()
     try:
-        report.done.result = "" if result is None else short_text_of(result)
-    except (TypeError, ValueError, RecursionError) as error:
+        report.done.result = "" if result is None else short_text_of(result, RESULT_BYTES_MAX)
+    except Exception as error:  # any code of the result's class may have run
         raise unstorable(error) from None
     return report
 
 
-def failed(handler: Handler, task: Task, error: BaseException) -> pb.Report:
+def without_result(error: Unstorable) -> pb.Report:
+    return pb.Report(done=pb.Done(result=fitted(f"{NO_RESULT}{error}", TEXT_BYTES_MAX)))
+
+
+def failed(handler: Handler, task: Task, error: BaseException, *, is_last: bool) -> pb.Report:
+    """``is_last``: the task has no further attempt."""
+    if isinstance(error, Unstorable):
+        log.error("task %s of %s is done, but has no result: %s", task.id, task.queue, error)
+        return without_result(error)
     if isinstance(error, Fail):
         log.warning("task %s of %s has failed permanently: %s", task.id, task.queue, error)
         return pb.Report(failed=pb.Failed(reason=fitted(str(error), TEXT_BYTES_MAX), failure=failure_of(error)))
@@ -52,13 +64,24 @@ def failed(handler: Handler, task: Task, error: BaseException) -> pb.Report:
         log.error("attempt %d at task %s of %s has failed", task.attempt, task.id, task.queue, exc_info=error)
     elif error.delay_s is not None:
         delay_s = error.delay_s
-    if 0 < handler.attempts <= task.attempt:
+    if is_last:
         return pb.Report(failed=pb.Failed(reason=NO_ATTEMPT_LEFT, failure=failure_of(error)))
     return retry(delay_s, failure_of(error))
 
 
 def unstarted(delay_s: int) -> pb.Report:
     return pb.Report(retry=pb.Retry(unstarted=True, delay={"seconds": delay_s}))
+
+
+def snoozed(delay_s: float) -> pb.Report:
+    report = pb.Report(retry=pb.Retry(unstarted=True, snoozed=True))
+    report.retry.delay.FromTimedelta(timedelta(seconds=delay_s))
+    return report
+
+
+def stopped(task: Task) -> pb.Report:
+    """A shutdown uses no attempt but the first, so that the task can tell that it may have begun before."""
+    return unstarted(0) if task.attempt > 1 else retry(0, pb.Failure(error=STOPPED))
 
 
 def retry(delay_s: float, failure: pb.Failure) -> pb.Report:

@@ -2,12 +2,13 @@
 
 Model: each task that arrives gets an asyncio task, which ends with one outcome: done, retry or failed. The link reports
 it, and keeps the lease meanwhile.
-Invariant: a task is done only if its handler has returned, and its result can be stored.
+Invariant: a task is done only if its handler has returned.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import inspect
 import logging
 import os
@@ -20,6 +21,7 @@ from typing import Protocol
 from shadowq.client.backoff import Backoff, pauses
 from shadowq.client.poison_tasks import is_suspect
 from shadowq.client.tracing import is_traced, span
+from shadowq.protocol.tasks import NO_REPORT
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.worker import outcomes
 from shadowq.worker.channels import ClientError
@@ -30,7 +32,7 @@ from shadowq.worker.functions import Queue
 from shadowq.worker.handler import Handler, NotHere
 from shadowq.worker.heartbeats import TaskLease
 from shadowq.worker.pools import Processes, Threads
-from shadowq.worker.task import Task
+from shadowq.worker.task import Fail, Snooze, Task
 from shadowq.worker.work_stream import Link
 
 GIVE_BACK_S = 4.0
@@ -218,7 +220,7 @@ class Run:
             return outcomes.unstarted(PASS_ON_S if held.passed_on else 0)
         if held.running.cancelled() or held.running.exception() is not None:
             if self._over.is_set():
-                return outcomes.retry(0, pb.Failure(error="interrupted: its worker has stopped"))
+                return outcomes.stopped(held.task)
             return outcomes.retry(handler.backoff.after(held.task.attempt), pb.Failure(error="interrupted"))
         return held.running.result()
 
@@ -231,14 +233,25 @@ class Run:
                 self._quiet_until_s = self._loop.time() + STALLED_S
                 log.warning("%s: its tasks wait for a worker that has it", reason)
             return outcomes.unstarted(PASS_ON_S)
+        except Snooze as snooze:
+            return outcomes.snoozed(snooze.delay_s)
         except BaseException as error:
             if _is_interruption(error):
                 raise
             if self._failures is not None:
                 self._failures.append(error)
-            return outcomes.failed(handler, held.task, error)
+            is_last = not isinstance(error, Fail) and await self._is_last_attempt(handler, held.task)
+            return outcomes.failed(handler, held.task, error, is_last=is_last)
         finally:
             self._slots.release(held)
+
+    async def _is_last_attempt(self, handler: Handler, task: Task) -> bool:
+        """A first delivery does not count if no worker has finished it: it may never have reached one."""
+        if 1 < handler.attempts == task.attempt:
+            with contextlib.suppress(ClientError):
+                failures = (await self.client.status(task.queue, task.id, group=task.group)).failures
+                return not any(one.attempt == 1 and one.error in (NO_REPORT, outcomes.STOPPED) for one in failures)
+        return 0 < handler.attempts <= task.attempt
 
     async def _attempt(self, handler: Handler, task: Task, deadline_s: float | None) -> object:
         if handler.prepare is not None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from datetime import timedelta
 from typing import Any, Self
 
 import msgspec
@@ -20,19 +21,18 @@ def text_of(value: object) -> str:
     return value if isinstance(value, str) else json.dumps(value, separators=(",", ":"), default=msgspec.to_builtins)
 
 
-def short_text_of(value: object) -> str:
+def short_text_of(value: object, bytes_max: int = TEXT_BYTES_MAX) -> str:
     """For progress and results. Raises TypeError, ValueError."""
     text = text_of(value)
     if found := NOT_TEXT.search(text):
         raise ValueError(f"progress and results cannot have the character {found[0]!r}")
-    if (size := len(text.encode())) > TEXT_BYTES_MAX:
-        raise ValueError(f"progress and results have at most {TEXT_BYTES_MAX} bytes, not {size}")
+    if (size := len(text.encode())) > bytes_max:
+        raise ValueError(f"it may have at most {bytes_max} bytes, not {size}")
     return text
 
 
-def unstorable(error: Exception) -> Fail:
-    """Another attempt would repeat the work, and end in the same way."""
-    return Fail(f"the task has run, but its result cannot be stored: {error}")
+def unstorable(error: Exception | str) -> Unstorable:
+    return Unstorable(f"the task has run, but its result cannot be stored: {error}")
 
 
 @dataclass
@@ -40,7 +40,8 @@ class Task:
     """One attempt at a task. A unit test can make one: ``Task("body")``.
 
     ``progress``: what was saved last, also by an earlier attempt. ``cancelled``: the attempt should end. Threads cannot
-    be interrupted, so a long handler in a thread should check it regularly.
+    be interrupted, so a long handler in a thread should check it regularly. ``offered_s``: the time since its first
+    delivery, if the cluster tells.
     """
 
     body: str
@@ -54,13 +55,17 @@ class Task:
     traceparent: str = ""
     cancelled: bool = False
     on_save: Callable[[str], object] | None = field(default=None, repr=False, compare=False)
+    offered_s: int | None = field(default=None, repr=False, compare=False)
 
     @classmethod
     def of(cls, given: pb.Task) -> Self:
         texts, binaries = given.metadata, given.binary_metadata
         metadata: dict[str, str | bytes] = {**texts, **binaries} if texts or binaries else {}
         names = given.queue, given.id, given.name, given.group
-        return cls(given.body, *names, metadata, given.attempt, given.progress, given.traceparent)
+        task = cls(given.body, *names, metadata, given.attempt, given.progress, given.traceparent)
+        if given.HasField("offered_s"):
+            task.offered_s = given.offered_s
+        return task
 
     def json(self) -> Any:
         return json.loads(self.body)
@@ -75,12 +80,29 @@ class Task:
 class Retry(Exception):
     """Raise it to retry the task after ``delay_s``; without that, after the handler's backoff."""
 
-    def __init__(self, delay_s: float | None = None) -> None:
-        if not 0 <= (delay_s or 0) <= RETRY_S_MAX:
-            raise ValueError(f"delay_s must be 0 to {RETRY_S_MAX}, not {delay_s}")
-        super().__init__(delay_s)
-        self.delay_s = delay_s
+    def __init__(self, delay_s: timedelta | float | None = None) -> None:
+        self.delay_s = None if delay_s is None else _seconds(delay_s)
+        super().__init__(self.delay_s)
+
+
+class Snooze(Exception):
+    """Raise it to run the task again after ``delay_s``. Unlike ``Retry``, it uses no attempt and is no failure."""
+
+    def __init__(self, delay_s: timedelta | float) -> None:
+        self.delay_s = _seconds(delay_s)
+        super().__init__(self.delay_s)
+
+
+def _seconds(delay: timedelta | float) -> float:
+    seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay
+    if not 0 <= seconds <= RETRY_S_MAX:
+        raise ValueError(f"delay_s must be 0 to {RETRY_S_MAX}, not {seconds}")
+    return seconds
 
 
 class Fail(Exception):
     """Raise it to fail the task without a retry. It goes to the dead-letter queue; without one, it is dropped."""
+
+
+class Unstorable(Fail):
+    """The task is done nevertheless: a retry or a redrive would repeat the work, and end in the same way."""

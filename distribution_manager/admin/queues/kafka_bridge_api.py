@@ -150,7 +150,7 @@ class BridgeApi(Handlers):
         refused, reason = 0, ""
         for message in run.messages:
             try:
-                content = _content(queue, run.source, message, self._core.env.now.clock_ms)
+                content = _content(queue, run.source, message, self._core.env.now.clock_ms, self._core.env.version)
             except InvalidMessageError as error:
                 refused, reason = message.number, str(error)
                 break
@@ -188,7 +188,7 @@ class BridgeApi(Handlers):
         return result
 
 
-def _content(queue: QueueMetadata, source: str, message: Incoming, unix_ms: int) -> Content:
+def _content(queue: QueueMetadata, source: str, message: Incoming, unix_ms: int, version: int) -> Content:
     """Raises InvalidMessageError."""
     if not message.body or (queue.fifo and not message.group_id):
         raise InvalidMessageError("A message needs a body, and in a FIFO queue a group.")
@@ -202,7 +202,7 @@ def _content(queue: QueueMetadata, source: str, message: Incoming, unix_ms: int)
     content = Content(message.body, pack_attributes(attributes), message.group_id, unique, SENDER_ID)
     errors = errors_of(queue, [content])
     if may_ask([content]):
-        content = with_options(content, queue.attributes, unix_ms, fifo=queue.fifo)
+        content = with_options(content, queue.attributes, unix_ms, fifo=queue.fifo, version=version)
         check_dependencies([content], errors, fifo=queue.fifo)
     if errors[0] is not None:
         raise errors[0]

@@ -8,11 +8,14 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable
 from datetime import datetime
+from functools import partial
 from typing import Any, TypeVar
 
 from shadowq.protocol.limits import RETENTION_SECONDS_MAX
 from shadowq.protocol.tasks import FAILURE_ATTRIBUTE, PRIORITY_HIGHEST, PRIORITY_LOWEST, TaskOptions
 from shadowq.text.quoting import QUOTED_CHARACTERS_MAX
+from shadowq.v1 import RETRY_S_MAX
+from shadowq.v1.unique_keys import stored_key
 
 T = TypeVar("T")
 
@@ -85,9 +88,9 @@ def _priority(text: str) -> int:
     return int(text)
 
 
-def _duration_ms(text: str) -> int:
-    if not _is_seconds(text) or float(text) > RETENTION_SECONDS_MAX:
-        raise ValueError(f"Must be a number of seconds from 0 to {RETENTION_SECONDS_MAX}.")
+def _duration_ms(text: str, seconds_max: int = RETENTION_SECONDS_MAX) -> int:
+    if not _is_seconds(text) or float(text) > seconds_max:
+        raise ValueError(f"Must be a number of seconds from 0 to {seconds_max}.")
     return round(float(text) * 1000)
 
 
@@ -129,10 +132,10 @@ def queue_name_in(text: str) -> str:
 
 _OPTIONS: dict[str, tuple[str, Callable[[str], Any]]] = {
     "shadowq.priority": ("priority", _priority),
-    "shadowq.delay-seconds": ("delay_ms", _duration_ms),
+    "shadowq.delay-seconds": ("delay_ms", partial(_duration_ms, seconds_max=RETRY_S_MAX)),
     "shadowq.delay-until": ("delay_until_unix_ms", _unix_ms),
     "shadowq.expires-at": ("expires_unix_ms", _unix_ms),
-    "shadowq.unique-key": ("unique_key", _name),
+    "shadowq.unique-key": ("unique_key", stored_key),
     "shadowq.name": ("name", _name),
     "shadowq.after": ("after", _references),
     "shadowq.reply-to": ("reply_to", queue_name_in),

@@ -12,6 +12,7 @@ import time
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
 
+from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.queue_config.task_options import PREFIX, TOLD_TO_CONSUMERS, own_name
 from distribution_manager.frontends.calls.errors import CallError, invalid
 from distribution_manager.frontends.trace_parents import from_w3c, from_x_ray
@@ -25,7 +26,9 @@ from distribution_manager.queues.message_validation import (
 from distribution_manager.queues.results import Message
 from shadowq.protocol.commands import Content
 from shadowq.protocol.tasks import Status
+from shadowq.v1 import FUNCTION
 from shadowq.v1 import tasks_pb2 as pb
+from shadowq.v1.unique_keys import stored_key
 
 _ATTRIBUTES = {
     "priority": "shadowq.priority",
@@ -57,8 +60,9 @@ def seconds_of(value: Duration | Timestamp) -> float:
     return value.seconds + value.nanos / 1e9
 
 
-def content_of(task: pb.NewTask, sender_id: str, trace_header: str, *, fifo: bool) -> Content:
+def content_of(task: pb.NewTask, sender_id: str, trace_header: str, queue: QueueMetadata) -> Content:
     """Raises InvalidMessageError."""
+    fifo = queue.fifo
     if not task.body:
         raise InvalidMessageError("The body must not be empty.")
     if fifo and not task.group:
@@ -74,12 +78,23 @@ def content_of(task: pb.NewTask, sender_id: str, trace_header: str, *, fifo: boo
             if any(map(_is_several, value)):
                 raise InvalidMessageError("Each entry of after must be one id or name, without spaces and commas.")
             attributes.append((_ATTRIBUTES["after"], "String", ",".join(value)))
-        elif field.name in _ATTRIBUTES and not (fifo and field.name == "unique_key"):
+        elif field.name == "unique_key":
+            attributes += [] if fifo else [(_ATTRIBUTES["unique_key"], "String", stored_key(value))]
+        elif field.name in _ATTRIBUTES:
             text = f"{seconds_of(value):.3f}" if field.message_type else str(value)
             attributes.append((_ATTRIBUTES[field.name], "String", text))
     check_attributes(attributes)
     packed = pack_attributes(sorted(attributes)) if attributes else b""
-    return Content(task.body, packed, task.group, task.unique_key if fifo else "", sender_id, trace_header)
+    deduplication_id = _deduplication_id(task, queue) if fifo else ""
+    return Content(task.body, packed, task.group, deduplication_id, sender_id, trace_header)
+
+
+def _deduplication_id(task: pb.NewTask, queue: QueueMetadata) -> str:
+    """SQS's hash of the body would take calls of two functions with equal arguments for one."""
+    by_content = not task.unique_key and queue.attributes.get("ContentBasedDeduplication") == "true"
+    if by_content and FUNCTION in task.metadata:
+        return stored_key(f"{task.metadata[FUNCTION]} {task.body}")
+    return stored_key(task.unique_key, with_commas=True)
 
 
 def _is_option(name: str) -> bool:
@@ -90,7 +105,7 @@ def invalid_task(place: int, error: InvalidMessageError) -> CallError:
     return invalid(f"tasks[{place}]", _SQS_WORD.sub(lambda found: _WORDS[found[0]], str(error)))
 
 
-def task_of(queue: str, message: Message) -> pb.Task:
+def task_of(queue: str, message: Message, unix_ms: int) -> pb.Task:
     content = message.content
     task = pb.Task(
         queue=queue,
@@ -100,6 +115,7 @@ def task_of(queue: str, message: Message) -> pb.Task:
         group=content.group_id,
         attempt=message.receive_count,
         progress=message.progress,
+        offered_s=max(0, unix_ms - message.first_received_ms) // 1000,
     )
     sender = from_x_ray(content.trace_header)
     for name, _, value in unpack_attributes(content.attributes):

@@ -1,7 +1,8 @@
 """Refuses a task whose queue would take it, but could not let it follow those that it waits for.
 
-Model: a retry may have been stored by an earlier attempt. So it is not refused for a failure, or for the time since.
-Invariant: while the queue's attributes stay, the results that a task needs outlast that task.
+Model: a task whose dependency has failed is stored, and fails as it would a moment later. Since version 5 the queue
+keeps a task for as long as it waits, and the results that it needs, so only an unknown dependency is refused.
+Invariant: before that, while the queue's attributes stay, the results that a task needs outlast that task.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from distribution_manager.core.queue_config.queue_attributes import DEFAULTS
 from distribution_manager.core.queue_config.task_attributes import STATUS_RETENTION
 from distribution_manager.core.queue_config.task_options import DEPENDENCIES_MAX
 from distribution_manager.queues.shard_calls import batched, together
+from shadowq.protocol import versions
 from shadowq.protocol.commands import Content
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX, RETRY_WINDOW_MS
 from shadowq.protocol.tasks import NO_OPTIONS, Phase, Status
@@ -35,6 +37,7 @@ class Dependencies:
     describe: Callable[[list[Reference]], Awaitable[list[Status | None]]]
     unix_ms: int
     is_retry: bool
+    version: int
 
     async def problems(self, tasks: Mapping[int, Content], need_results: Container[int] = ()) -> dict[int, str]:
         """``tasks``: valid ones, with their options. Arguments and result go by their positions in the call."""
@@ -70,6 +73,8 @@ class Dependencies:
                 f"Queue {queue.name} knows no task {name}{group and ' in group '}{group}. A task can wait only "
                 f"for those of its own queue and group, until {STATUS_RETENTION} after their end."
             )
+        if self.version >= versions.RESUMED_WORKFLOWS or other.phase > Phase.DONE:
+            return ""
         expires_ms = self._due_ms(task) + 1000 * int(queue.attributes.get(RETENTION, DEFAULTS[RETENTION]))
         if other.phase is Phase.DELAYED and not other.reason and other.unix_ms + RUN_MS_MIN > expires_ms:
             return (
@@ -78,8 +83,6 @@ class Dependencies:
             )
         if not needs_result:
             return ""
-        if other.phase > Phase.DONE and not self.is_retry:
-            return f"Task {name} has no result: it is {other.phase.text}."
         ends_ms = other.unix_ms if other.phase in (Phase.DONE, Phase.DELAYED) else self.unix_ms
         needed_s = (expires_ms - ends_ms - self.is_retry * RETRY_WINDOW_MS) // 1000
         if needed_s > int(queue.attributes[STATUS_RETENTION]):

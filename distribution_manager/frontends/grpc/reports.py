@@ -11,10 +11,11 @@ from distribution_manager.frontends.calls.callers import Caller
 from distribution_manager.frontends.calls.errors import CallError, call_error, check_range, invalid, refused
 from distribution_manager.frontends.grpc.codec import seconds_of
 from distribution_manager.queues.errors import InvalidMessageError
-from distribution_manager.queues.message_validation import check_task_texts
-from shadowq.protocol.limits import BATCH_MESSAGES_MAX
+from distribution_manager.queues.message_validation import UNTIL_VERSION_5, check_progress, check_results
+from shadowq.protocol import versions
+from shadowq.protocol.limits import BATCH_MESSAGES_MAX, MESSAGE_BYTES_MAX
 from shadowq.protocol.tasks import Course, WorkReport
-from shadowq.v1 import ERROR_BYTES_MAX, RETRY_S_MAX, TRACEBACK_BYTES_MAX
+from shadowq.v1 import ERROR_BYTES_MAX, RETRY_S_MAX, RETRY_S_MAX_VERSION_4, TRACEBACK_BYTES_MAX
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.v1.texts import fitted
 
@@ -22,25 +23,29 @@ _ACTIONS = {"done": "DeleteMessage", "failed": "DeleteMessage"}
 
 
 def in_batches(reports: Iterable[pb.Report]) -> Iterator[list[pb.Report]]:
-    """The reports of a batch have one queue and one kind of outcome."""
+    """The reports of a batch have one queue and one kind of outcome. Their results fit into one operation."""
     alike: defaultdict[object, list[pb.Report]] = defaultdict(list)
     for report in reports:
         alike[report.queue, report.WhichOneof("outcome")].append(report)
     for some in alike.values():
-        for first in range(0, len(some), BATCH_MESSAGES_MAX):
-            yield some[first : first + BATCH_MESSAGES_MAX]
+        first = size_bytes = 0
+        for place, report in enumerate(some):
+            size_bytes += (own_bytes := report.ByteSize())
+            if place > first and (place - first == BATCH_MESSAGES_MAX or size_bytes > MESSAGE_BYTES_MAX):
+                yield some[first:place]
+                first, size_bytes = place, own_bytes
+        yield some[first:]
 
 
 async def carry_out(caller: Caller, batch: list[pb.Report], lease_ms: int) -> list[pb.Answer]:
     kind = batch[0].WhichOneof("outcome") or ""
-    answers, receipts, valid = [], [], []
+    answers, receipts, valid, queues = [], [], [], caller.gate.queues
     for report in batch:
         try:
-            valid.append(_read(report, kind, lease_ms))
+            valid.append(_read(report, kind, lease_ms, queues.version))
             receipts.append(report.receipt)
         except (CallError, InvalidMessageError) as error:
             answers.append(_answer(report.receipt, call_error(error)))
-    queues = caller.gate.queues
     try:
         with caller.call(_ACTIONS.get(kind, "ChangeMessageVisibility"), limited=False) as call:
             queue = await call.queue(batch[0].queue)
@@ -55,21 +60,27 @@ async def carry_out(caller: Caller, batch: list[pb.Report], lease_ms: int) -> li
     return [*answers, *map(_answer, receipts, errors)]
 
 
-def _read(report: pb.Report, kind: str, lease_ms: int) -> WorkReport:
+def _read(report: pb.Report, kind: str, lease_ms: int, version: int) -> WorkReport:
     """Of a task that is done, only the text counts."""
     match kind:
         case "done" | "working":
             found = WorkReport(Course.KEEP, lease_ms, report.done.result or report.working.progress)
         case "retry":
             check_range("delay", delay_s := seconds_of(report.retry.delay), 0, RETRY_S_MAX, "seconds")
-            found = WorkReport(Course.RETRY, round(1000 * delay_s), report.retry.progress, report.retry.unstarted)
-            found = _with_failure(found, report.retry.failure)
+            if delay_s > RETRY_S_MAX_VERSION_4 and version < versions.TASK_RETENTION:
+                raise invalid("delay", f"Must be at most {RETRY_S_MAX_VERSION_4} seconds, {UNTIL_VERSION_5}")
+            retry = report.retry
+            snoozed = retry.snoozed and version >= versions.TASK_RETENTION
+            found = WorkReport(Course.RETRY, round(1000 * delay_s), retry.progress, retry.unstarted, snoozed=snoozed)
+            found = _with_failure(found, retry.failure)
         case "failed":
             found = _with_failure(WorkReport(Course.FAIL, text=report.failed.reason), report.failed.failure)
         case _:
             raise invalid("outcome", "Must be working, done, retry or failed.")
-    if found.text:
-        check_task_texts([found.text])
+    if found.text and kind == "done":
+        check_results([found.text], version)
+    elif found.text:
+        check_progress([found.text])
     return found
 
 

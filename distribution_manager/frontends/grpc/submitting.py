@@ -89,7 +89,7 @@ async def _checked(
     queues, contents, with_options = caller.gate.queues, [], {}
     for place, task in enumerate(tasks):
         try:
-            contents.append(content_of(task, caller.principal.sender_id, trace, fifo=queue.fifo))
+            contents.append(content_of(task, caller.principal.sender_id, trace, queue))
             if len(tasks) > 1 or task.after:
                 with_options[place] = await queues.check_message(
                     queue, contents[-1], (caller.principal, caller.conditions)
@@ -97,9 +97,9 @@ async def _checked(
         except InvalidMessageError as error:
             raise invalid_task(place, error) from None
     if any(task.after for task in tasks):
-        describe = partial(queues.describe, queue, principal=caller.principal)
+        describe = partial(queues.describe, queue, principal=caller.principal, brief=True)
         is_retry = invocation_of(metadata, "", "")[1] > FIRST_ATTEMPT
-        dependencies = Dependencies(queue, describe, queues.unix_ms, is_retry)
+        dependencies = Dependencies(queue, describe, queues.unix_ms, is_retry, queues.version)
         need_results = {place for place, task in enumerate(tasks) if task.needs_results}
         if problems := await dependencies.problems(with_options, need_results):
             raise invalid(f"tasks[{min(problems)}].after", problems[min(problems)])

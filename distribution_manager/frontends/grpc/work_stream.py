@@ -261,7 +261,8 @@ class WorkStream:
         )
         call.used.received += len(messages)
         call.used.received_bytes += sum(content_bytes(message.content) for message in messages)
-        given = [task_of(queue.name, message) for message in messages]
+        unix_ms = gate.queues.unix_ms
+        given = [task_of(queue.name, message, unix_ms) for message in messages]
         for task, message in zip(given, messages, strict=True):
             if message.lost_attempts > 0 and gate.queues.knows_retries:
                 task.lost_attempts = message.lost_attempts

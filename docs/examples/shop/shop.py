@@ -34,7 +34,7 @@ def ship(order: Order, paid: Decimal, picks: list[str]) -> str:
     return f"order {order.number}, paid {paid:.2f}, arrives {order.wanted:%d %B}: {', '.join(picks)}"
 
 
-@orders.task(cron="0 3 * * *", time_zone="Europe/Berlin")
+@orders.task(cron="0 3 * * *", time_zone="Europe/Berlin", overlap=False)
 def close_books() -> None:
     print("The books are closed.")
 

@@ -17,6 +17,7 @@ from shadowq.protocol.commands import Receive
 from shadowq.protocol.tasks import Phase
 
 NEVER_RELEASED = "its retention period ended while it waited for dependencies"
+EXPIRED = "retention period"
 
 
 def is_exhausted(state: State, receives: int) -> bool:
@@ -40,7 +41,8 @@ def put_task(state: State, task: Task, reason: str) -> None:
     """The caller ends the task."""
     failure = failures.for_dead_letter(state, task, reason)
     dead_letter = state.outbox_message(task, state.settings.dead_letter_queue, redriven=False, failure=failure)
-    if task.phase is Phase.BLOCKED and reason == NEVER_RELEASED:  # or it could expire as it arrives
+    has_expired = reason == EXPIRED and state.version >= versions.TASK_RETENTION
+    if has_expired or (task.phase is Phase.BLOCKED and reason == NEVER_RELEASED):  # or it could expire as it arrives
         dead_letter = replace(dead_letter, sent_ms=state.now_ms)
     elif task.since_ms != task.sent_ms:  # its delay does not count against the dead-letter queue's retention period
         dead_letter = replace(dead_letter, sent_ms=min(task.since_ms, state.now_ms))

@@ -38,7 +38,15 @@ from shadow_nodes.core.machine.idempotency import retries, session_results
 from shadow_nodes.core.machine.idempotency.sessions import SessionState
 from shadow_nodes.core.machine.ordering.head_rank import head_ms
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.tasks import completion, enqueue, operator_repairs, status, timers, worker_reports
+from shadow_nodes.core.machine.tasks import (
+    completion,
+    ended_tasks,
+    enqueue,
+    operator_repairs,
+    status,
+    timers,
+    worker_reports,
+)
 from shadow_nodes.core.store_interface import Row, RowChanges
 from shadowq.protocol import versions
 from shadowq.protocol.browsing import Browse, Browsed
@@ -238,10 +246,14 @@ class Machine:
         may_lack_contents = wants_results and state.sessions.has_large_results
         if may_lack_contents and sum(map(session_results.contents_bytes, results)) <= RESULTS_BYTES_MAX:
             try:
-                return list(map(session_results.with_contents, results))
+                return list(map(self._whole, results))
             except DamagedError:
                 self.unread_seq = entry.seq
         return results
+
+    def _whole(self, result: Result | None) -> Result | None:
+        """Raises DamagedError."""
+        return ended_tasks.with_results(self._base, session_results.with_contents(result))
 
     def _once(
         self, session: SessionState, operation: Operation, execute: Callable[[int, int, Command], Result | None]
@@ -419,7 +431,7 @@ class Machine:
         if session is None or counter < session.answered_below or counter not in session.results:
             return False, None
         try:
-            return True, session_results.with_contents(session.results[counter])
+            return True, self._whole(session.results[counter])
         except DamagedError:
             result = session.results[counter]
             if skips_damage and self.version >= versions.LOST_MESSAGES and type(result) is Batch:
@@ -536,7 +548,7 @@ class Machine:
         """What the contents, the index's pages and the call log in memory take."""
         state = self._base
         messages_bytes = state.table.contents_bytes + (0 if self._run is None else self._run.contents_bytes)
-        pages_bytes = PAGE_MEMORY_BYTES * state.index.pages.kept if state.task_mode else 0
+        pages_bytes = state.index.pages.memory_bytes if state.task_mode else 0
         return messages_bytes + state.outbox.unwritten_bytes + pages_bytes + state.call_log.memory_bytes()
 
     def release_contents(self, bytes_max: int) -> int:

@@ -49,6 +49,7 @@ from shadowq.protocol.commands import (
 from shadowq.protocol.errors import DamagedError
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.limits import DEDUPLICATION_WINDOW_MS, KIB, MOVED_PER_ENTRY_BYTES_MAX, RECEIVE_ATTEMPT_WINDOW_MS
+from shadowq.protocol.tasks import Phase, TaskOptions
 
 TICK_INTERVAL_MS = 60_000
 """At most one Tick per this time for ended deduplication records and idle sessions. Expired messages do not wait."""
@@ -93,6 +94,8 @@ class State:
     """Whether the results of the current entry leave this node. It changes only which contents are in memory."""
     looks: int = 0
     """At how many messages the current entry has looked, in order to evict some."""
+    redrive_began_unix_ms: int = 0
+    """Of the Redrive that is being applied."""
     dead_lettered: dict[int, int] = field(default_factory=dict)
     """For each receive of the current entry that made dead letters, by ``id``: the outbox number of the last."""
     sessions: Sessions = field(default_factory=Sessions)
@@ -235,6 +238,8 @@ class State:
         deduplication_id = message_id(*parts) if newer and self.settings.fifo and not redriven else ""
         told = failure if failure or (redriven and self.version >= versions.TASK_FAILURES) else None
         change = partial(_outgoing, failure=told, deduplication_id=deduplication_id, lasting=newer and redriven)
+        if self.version >= versions.RESUMED_WORKFLOWS:
+            change = partial(change, unmet=self._unmet_rule(message))
         content = self._content_or_reference(message, change)
         # a new dead letter comes from this queue; the owner adds the name when it delivers the message
         source = message.source or "" if redriven else ""
@@ -252,6 +257,16 @@ class State:
             past.receives,
             past.first_received_ms,
         )
+
+    def _unmet_rule(self, message: Message) -> Callable[[TaskOptions], int]:
+        """Gives ``unmet_unix_ms`` as the message leaves. Its options may be on disk, and be read later."""
+        unix_ms, began_ms = self.now_ms + self.unix_offset_ms, self.redrive_began_unix_ms
+        if type(message) is Task and not message.source and self.settings.rules.status_ms:
+            unmet_ms = unix_ms if message.phase is Phase.BLOCKED else 0
+            return lambda _: unmet_ms
+        # version 4 has not marked its dead letters, but one that was received had met its dependencies
+        unmarked_ms = (began_ms or unix_ms) if message.source and message.past is None else 0
+        return lambda options: max(options.unmet_unix_ms, began_ms) if options.unmet_unix_ms else unmarked_ms
 
     @property
     def has_moved_enough(self) -> bool:
@@ -350,8 +365,17 @@ class State:
         return room_bytes >= 0
 
 
-def _outgoing(content: Content, *, deduplication_id: str, lasting: bool, failure: str | None) -> Content:
+def _outgoing(
+    content: Content,
+    *,
+    deduplication_id: str,
+    lasting: bool,
+    failure: str | None,
+    unmet: Callable[[TaskOptions], int] | None = None,
+) -> Content:
     """The content as it goes to another queue."""
+    if unmet is not None and content.task is not None and content.task.after:
+        content = replace(content, task=replace(content.task, unmet_unix_ms=unmet(content.task)))
     if deduplication_id:
         content = replace(content, deduplication_id=deduplication_id)
     if lasting and content.task is not None:

@@ -8,6 +8,7 @@ memory changes no result. Whoever changes a value in place has to ``put`` it aga
 
 from __future__ import annotations
 
+import sys
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
 from functools import cache
@@ -54,7 +55,9 @@ class Pages:
         "_large",
         "_rows",
         "_stored_below",
+        "_unwritten_text_bytes",
         "_writing",
+        "_writing_text_bytes",
         "cached",
         "kept",
         "next_number",
@@ -71,6 +74,11 @@ class Pages:
         self._large: set[int] = set()
         self._deleted: list[tuple[int, int]] = []
         self._drop_below = 0
+        self._unwritten_text_bytes = self._writing_text_bytes = 0
+
+    @property
+    def memory_bytes(self) -> int:
+        return PAGE_MEMORY_BYTES * self.kept + self._unwritten_text_bytes + self._writing_text_bytes
 
     def read(self, kind: int, number: int, decode: Decode) -> AnyPage:
         """Raises CorruptError, UnreadableError, OSError."""
@@ -90,11 +98,22 @@ class Pages:
     def change(self, page: AnyPage) -> None:
         self._changed.add(page.number)
 
-    def delete(self, page: AnyPage) -> None:
-        del self.cached[page.number]
-        self._changed.discard(page.number)
-        if page.number < self._stored_below:
-            self._deleted.append((page.kind, page.number))
+    def delete(self, kind: int, number: int) -> None:
+        self.cached.pop(number, None)
+        self._changed.discard(number)
+        if number < self._stored_below:
+            self._deleted.append((kind, number))
+
+    def add_text(self, text: str) -> int:
+        """Gives a long text a page that belongs to no tree. So it is written once, and read only when it is wanted."""
+        self._unwritten_text_bytes += sys.getsizeof(text)
+        return self.add(int(Kind.INDEX_PAGE), [], [text], [])
+
+    def text(self, number: int) -> str:
+        """Raises CorruptError, UnreadableError, OSError."""
+        kind, decode = Kind.INDEX_PAGE, _decoder(Page[str, str])
+        page = self.cached.get(number) or decode_row(decode, kind, number, self._rows.read(kind, number))
+        return str(page.values[0])
 
     def delete_all(self) -> None:
         self.cached.clear()
@@ -134,9 +153,10 @@ class Pages:
         self._writing, self._changed = self._changed, set()
         self._deleted, self._drop_below = [], 0
         self._stored_below = self.next_number
+        self._writing_text_bytes, self._unwritten_text_bytes = self._unwritten_text_bytes, 0
 
     def checkpoint_written(self) -> None:
-        self._writing = set()
+        self._writing, self._writing_text_bytes = set(), 0
 
 
 @cache
@@ -270,7 +290,7 @@ class Tree(Generic[K, V]):
             self._split(parent, path)
 
     def _prune(self, empty: Page[K, V], path: list[tuple[Page[K, V], int]]) -> None:
-        self._pages.delete(empty)
+        self._pages.delete(empty.kind, empty.number)
         if not path:
             self.root = 0
             return
@@ -283,4 +303,4 @@ class Tree(Generic[K, V]):
         self._pages.change(parent)
         if not path and not parent.keys:
             self.root = parent.children[0]
-            self._pages.delete(parent)
+            self._pages.delete(parent.kind, parent.number)

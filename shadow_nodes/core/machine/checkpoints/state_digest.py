@@ -20,22 +20,24 @@ from shadow_nodes.core.machine.backlog.stored_content import whole
 from shadow_nodes.core.machine.checkpoints.rows import MessageRow, encode, message_row
 from shadow_nodes.core.machine.idempotency.session_results import with_contents
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.tasks.task_index import TREES_OF_VERSION_2, Task
+from shadow_nodes.core.machine.tasks.task_index import FORMER_TREES, Task
 from shadowq.protocol import versions
-from shadowq.protocol.commands import Batch, Content, OutboxMessage, Received, Result, Settings, Statuses
+from shadowq.protocol.commands import Batch, Content, Exported, OutboxMessage, Received, Result, Settings, Statuses
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Position
-from shadowq.protocol.tasks import Status
+from shadowq.protocol.tasks import Status, TaskOptions
 
 MESSAGES_READ_MAX = 10_000
 CONTENT_BYTES_READ_MAX = 64 * MIB
 """The node does nothing else while it computes a digest, and a whole queue could take minutes."""
 INDEX_ITEMS_READ_MAX = 2_000
 """Of each tree."""
+_FIELDS_OF_VERSION_4: dict[type, int] = {Content: 8, OutboxMessage: 10, Received: 11, Status: 12, TaskOptions: 10}
 FORMER_FIELDS: dict[int, dict[type, int]] = {
     1: {Content: 7, MessageRow: 10, OutboxMessage: 7, Received: 8, Settings: 9},
-    2: {Received: 9, Status: 11, Task: 22},
-    3: {Received: 10},
+    2: _FIELDS_OF_VERSION_4 | {Received: 9, Status: 11, Task: 22},
+    3: _FIELDS_OF_VERSION_4 | {Received: 10},
+    4: _FIELDS_OF_VERSION_4,
 }
 """How many fields these had at each version. Later ones are not in its digests."""
 
@@ -104,7 +106,7 @@ def digest(state: State, applied: Position) -> str:
 
 
 def _index(state: State) -> object:
-    row, known = state.index.row(), slice(None if state.version >= versions.TASK_FAILURES else TREES_OF_VERSION_2)
+    row, known = state.index.row(), slice(FORMER_TREES.get(state.version))
     items = [list(islice(tree.items(), INDEX_ITEMS_READ_MAX)) for tree in state.index.trees[known]]
     return replace(row, trees=row.trees[known]), items
 
@@ -131,7 +133,7 @@ def _list_head(count: int) -> bytes:
 
 
 def _with_only(fields: dict[type, int], part: Any) -> Any:
-    if isinstance(part, Batch):
+    if isinstance(part, Batch | Exported):
         return replace(part, messages=_with_only(fields, part.messages))
     if isinstance(part, Statuses):
         return Statuses(_with_only(fields, part.found))

@@ -8,7 +8,7 @@ from __future__ import annotations
 from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.machine.backlog.message import Message
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.tasks import completion, dequeue, enqueue
+from shadow_nodes.core.machine.tasks import completion, enqueue, retention
 from shadow_nodes.core.machine.tasks.task_index import Task
 from shadowq.protocol.commands import Redrive, Redriven
 from shadowq.protocol.tasks import Phase
@@ -24,6 +24,14 @@ def redrive(state: State, command: Redrive) -> Redriven:
     ``Redriven.remaining`` is 0 once a later Redrive of the task could move nothing more. If it is not 0 although
     nothing was moved, the task has to wait for outbox messages to be settled, or for messages in flight.
     """
+    state.redrive_began_unix_ms = command.began_unix_ms
+    try:
+        return _redrive(state, command)
+    finally:
+        state.redrive_began_unix_ms = 0
+
+
+def _redrive(state: State, command: Redrive) -> Redriven:
     if state.task_mode:
         return _redrive_tasks(state, command)
     if command.target:
@@ -117,8 +125,8 @@ def _redrive_tasks(state: State, command: Redrive) -> Redriven:
         task, through = index.tasks[key], key
         state.budget -= 1
         target = command.target or task.source
-        if dequeue.is_too_old(state, task):
-            completion.expire(state, task)
+        if retention.is_over(state, task):
+            retention.expire(state, task)
         elif target and task.phase is Phase.READY and not _would_overtake(state, task, command):
             state.outbox.put(state.outbox_message(task, target, redriven=True), state.settings.fifo)
             completion.end(state, task, Phase.MOVED)

@@ -144,6 +144,9 @@ def send_fifo(state: State, command: Send, session: int, counter: int, first_ind
         if duplicate is not None:
             outcomes.append((duplicate.number, (duplicate.session, duplicate.counter, duplicate.index)))
             continue
+        if holder := _holder_of_exclusive_key(state, content):
+            outcomes.append(holder)
+            continue
         message_id = (session, counter, index)
         key = _add(state, content, message_id, batch)
         fifo_deduplication.remember(state, content, name, key, message_id)
@@ -152,10 +155,18 @@ def send_fifo(state: State, command: Send, session: int, counter: int, first_ind
     return Sent(outcomes)
 
 
+def _holder_of_exclusive_key(state: State, content: Content) -> tuple[int, tuple[int, int, int]] | None:
+    """A FIFO queue has no other unique keys."""
+    if content.task is None or not (state.task_mode and enqueue.is_exclusive(state, content.task.unique_key)):
+        return None
+    return enqueue.holder_of_unique_key(state, content)
+
+
 def is_duplicate(state: State, content: Content) -> bool:
     """Whether a send of this message would add nothing."""
     if state.settings.fifo:
-        return fifo_deduplication.original_of(state, content, fifo_deduplication.id_of(state, content)) is not None
+        original = fifo_deduplication.original_of(state, content, fifo_deduplication.id_of(state, content))
+        return (original or _holder_of_exclusive_key(state, content)) is not None
     return state.task_mode and enqueue.holder_of_unique_key(state, content) is not None
 
 
@@ -163,8 +174,8 @@ def accept(state: State, command: Accept, session: int, counter: int) -> int:
     """Adds messages of another queue's outbox, with new keys and without deduplication. Only copies are delayed.
 
     As in SQS, a dead letter keeps its id. Its retention period continues on a standard queue, and starts again on a
-    FIFO queue. A redriven message gets a new id and a new time. Since version 2 a dead letter also keeps its past.
-    If the two queues differ in what they take for Unix time, it keeps its age.
+    FIFO queue. A redriven message gets a new time, and a new id unless it ``resumes``. Since version 2 a dead letter
+    also keeps its past. If the two queues differ in what they take for Unix time, it keeps its age.
 
     Messages with a number up to the last one accepted are repeats. Returns how many were skipped as such.
     """

@@ -25,7 +25,9 @@ def with_contents(result: Result | None) -> Result | None:
 
 
 def contents_bytes(result: Result | None) -> int:
-    """What it has of a receive's contents, or refers to."""
+    """What it has of a receive's contents, or refers to. Also the results that statuses refer to."""
+    if type(result) is Statuses:
+        return sum(one.result_apart for one in result.found if one is not None)
     return sum(size_of(one.content) for one in result.messages) if type(result) is Batch else 0
 
 

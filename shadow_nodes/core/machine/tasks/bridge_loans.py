@@ -31,8 +31,7 @@ def lend(task: Task, delivery_number: int) -> None:
 def loan_of(state: State, task: Task) -> Loan:
     if not lends_to(state, task.consumer):
         return Loan.NONE
-    edge = state.index.dependents.after((task.key, 0))
-    return Loan.AWAITED if edge is not None and edge[0] == task.key else Loan.LENT
+    return Loan.AWAITED if state.index.has_dependents(task.key) else Loan.LENT
 
 
 def has_left(status: Status) -> bool:

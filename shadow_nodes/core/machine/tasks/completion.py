@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from shadow_nodes.core.machine import dead_letters, fan_out
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.tasks import bridge_loans, priority_lanes
+from shadow_nodes.core.machine.tasks import bridge_loans, ended_tasks, priority_lanes
 from shadow_nodes.core.machine.tasks.status import look_up, status_of
 from shadow_nodes.core.machine.tasks.task_index import Task
 from shadowq.protocol import versions
@@ -19,7 +19,7 @@ from shadowq.protocol.tasks import Action, Phase, Status, releases_dependents
 def end(state: State, task: Task, phase: Phase, reason: str = "", result: str = "") -> None:
     index, key = state.index, task.key
     if task.id:
-        if task.reply_to or task.name or index.dependents.count or state.settings.rules.status_ms:
+        if state.settings.rules.status_ms or task.reply_to or task.name or index.has_dependencies:
             _tell_others(state, task, status_of(state, task, phase, reason, state.now_ms, result=result))
         if index.keys.get(task.id) == key:  # a replay can bring a second message with the same id
             index.keys.pop(task.id)
@@ -49,14 +49,6 @@ def miss_deadline(state: State, task: Task) -> None:
     fail(state, task, state.settings.rules.on_deadline, Phase.EXPIRED, "deadline")
 
 
-def expire(state: State, task: Task) -> None:
-    if task.phase is Phase.BLOCKED and state.version >= versions.TASK_FAILURES:
-        drops = state.settings.rules.on_failed_dependency is Action.DROP
-        fail(state, task, Action.DROP if drops else Action.DEAD_LETTER, Phase.EXPIRED, dead_letters.NEVER_RELEASED)
-    else:
-        end(state, task, Phase.EXPIRED, "retention period")
-
-
 def cancel(state: State, command: Cancel) -> Items | None:
     running = command.running and state.version >= versions.CANCEL_RUNNING
     outcomes = [_cancel_one(state, look_up(state, *reference), running) for reference in command.references]
@@ -77,26 +69,8 @@ def _tell_others(state: State, task: Task, status: Status) -> None:
     # the original of an inherited task may have succeeded
     if task.reply_to and (status.phase is Phase.DONE or task.key >= index.inherited_below):
         fan_out.notify(state, task, status, task.reply_to)
-    edge = index.dependents.after((task.key, 0))
-    if edge is not None and edge[0] == task.key and not bridge_loans.has_left(status):
+    if index.dependents.count and not bridge_loans.has_left(status):
         failure = "" if releases_dependents(status) else f"dependency {task.name or task.id}: {status.phase.text}"
-        index.releases.put((bool(failure), task.key), failure)
-    if not state.settings.rules.status_ms:
-        _forget_name(state, status)
-        return
-    if (former := index.ended.get(task.id)) is not None:
-        forget_status(state, (former[0], task.id))
-    index.ended.put(task.id, (state.now_ms, status))
-    index.ended_timers.put((state.now_ms, task.id), True)
-
-
-def forget_status(state: State, timer: tuple[int, str]) -> None:
-    state.index.ended_timers.pop(timer)
-    ended = state.index.ended.pop(timer[1])
-    assert ended is not None, "each timer has its status"
-    _forget_name(state, ended[1])
-
-
-def _forget_name(state: State, status: Status) -> None:
-    if status.name and state.index.names.get((status.group_id, status.name)) == status.message_id:
-        state.index.names.pop((status.group_id, status.name))
+        for key in filter(index.has_dependents, index.keys_awaiting(task)):
+            index.releases.put((bool(failure), key), failure)
+    ended_tasks.keep(state, status)

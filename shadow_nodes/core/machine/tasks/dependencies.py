@@ -2,36 +2,59 @@
 
 Model: names and ids are looked up once, when the whole batch has arrived. A task that ends is listed in ``releases``,
 and its dependents learn of that one at a time: there may be millions.
+A task that left a queue before its dependencies were met brings them along when it is redriven. They may come after it,
+so it waits for those that are still dead letters, or unknown. It fails if one has failed again since the redrive began.
 Invariant: a task is BLOCKED exactly while it ``waits_for`` others. Only names within one batch can point to a later
-task, and managers refuse a batch with a cycle.
+task, and managers refuse a batch with a cycle. A placeholder may never end, but it stops no retention period.
 """
 
 from __future__ import annotations
 
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.tasks import bridge_loans, completion, priority_lanes, status
-from shadow_nodes.core.machine.tasks.task_index import Task
-from shadowq.protocol.tasks import Action, Phase, Status, releases_dependents
+from shadow_nodes.core.machine.tasks import bridge_loans, completion, priority_lanes, retention, status
+from shadow_nodes.core.machine.tasks.task_index import Task, placeholder
+from shadowq.protocol import versions
+from shadowq.protocol.tasks import Action, Phase, Status, TaskOptions, releases_dependents
 
-Batch = list[tuple[Task, tuple[str, ...]]]
-"""Tasks that have just arrived, each with the ids and names of its dependencies."""
+Batch = list[tuple[Task, TaskOptions]]
+"""Tasks that have just arrived, and have dependencies."""
 
 
 def link(state: State, batch: Batch) -> None:
-    for task, references in batch:
+    for task, options in batch:
         failure = ""
-        for reference in references:
+        for reference in options.after:
             other = status.look_up(state, reference, task.group_id)
-            if other is None or other.group_id != task.group_id or _is_guessed(reference, task, other):
+            if other is not None and (other.group_id != task.group_id or _is_guessed(reference, task, other)):
+                other = None
+            if other is not None and state.version >= versions.RESUMED_WORKFLOWS:
+                state.index.readers.put((other.id if isinstance(other, Task) else other.message_id, task.id), True)
+            if options.unmet_unix_ms and _comes_later(other, task, options.unmet_unix_ms):
+                if state.settings.fifo:  # it would hold up the task that it waits for
+                    failure = f"dependency {reference}: not redriven first"
+                else:
+                    _wait_for(state, task, placeholder(task.group_id, reference))
+            elif other is None:
                 failure = f"dependency {reference}: missing"
             elif isinstance(other, Task):
-                task.waits_for += (other.key,)
-                state.index.dependents.put((other.key, task.key), True)
+                _wait_for(state, task, other.key)
             elif bridge_loans.has_left(other):
                 task.waits_for += (bridge_loans.KEY_OF_LEFT_TASK,)
             elif not releases_dependents(other):
                 failure = f"dependency {reference}: {other.phase.text}"
         _go_on(state, task, failure)
+
+
+def _comes_later(other: Task | Status | None, task: Task, unmet_unix_ms: int) -> bool:
+    """Whether a dependency of a redriven task was redriven after it, or may still be."""
+    if isinstance(other, Task):
+        return other.key > task.key
+    return other is None or (other.phase is Phase.DEAD_LETTERED and other.unix_ms <= unmet_unix_ms)
+
+
+def _wait_for(state: State, task: Task, key: int) -> None:
+    task.waits_for += (key,)
+    state.index.dependents.put((key, task.key), True)
 
 
 def _is_guessed(reference: str, task: Task, other: Task | Status) -> bool:
@@ -59,7 +82,8 @@ def _go_on(state: State, task: Task, failure: str) -> None:
     action = state.settings.rules.on_failed_dependency
     if failure and action is not Action.RUN:
         completion.fail(state, task, action, Phase.DROPPED, failure)
+    elif task.waits_for:
+        priority_lanes.move(state, task, Phase.BLOCKED)
     else:
-        priority_lanes.move(
-            state, task, Phase.BLOCKED if task.waits_for else priority_lanes.phase_when_free(state, task)
-        )
+        retention.outlast(state, task, state.now_ms)
+        priority_lanes.move(state, task, priority_lanes.phase_when_free(state, task))

@@ -10,7 +10,15 @@ from collections.abc import Iterator
 from shadow_nodes.core.machine.backlog.message import Delivery, Message
 from shadow_nodes.core.machine.dead_letters import is_exhausted
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.tasks import backoff, bridge_loans, completion, enqueue, priority_lanes, retiming
+from shadow_nodes.core.machine.tasks import (
+    backoff,
+    bridge_loans,
+    completion,
+    enqueue,
+    priority_lanes,
+    retention,
+    retiming,
+)
 from shadow_nodes.core.machine.tasks.task_index import Group, Task
 from shadowq.protocol import versions
 from shadowq.protocol.commands import Receive
@@ -78,16 +86,12 @@ def _offered(state: State) -> Iterator[tuple[Task, Group]]:
 
 
 def _may_run(state: State, task: Task, receives: int) -> bool:
-    return not (is_too_old(state, task) or 0 < task.expires_ms <= state.now_ms or is_exhausted(state, receives))
-
-
-def is_too_old(state: State, task: Task) -> bool:
-    return task.since_ms + state.settings.retention_ms <= state.now_ms
+    return not (retention.is_over(state, task) or 0 < task.expires_ms <= state.now_ms or is_exhausted(state, receives))
 
 
 def _give_up(state: State, task: Task, command: Receive) -> None:
-    if is_too_old(state, task):
-        completion.expire(state, task)
+    if retention.is_over(state, task):
+        retention.expire(state, task)
     elif 0 < task.expires_ms <= state.now_ms:
         completion.miss_deadline(state, task)
     else:

@@ -16,7 +16,7 @@ from shadow_nodes.core.machine.tasks.task_index import Task
 from shadowq.protocol import versions
 from shadowq.protocol.commands import Content
 from shadowq.protocol.ids import message_id
-from shadowq.protocol.tasks import NO_LIMITS, NO_OPTIONS, PRIORITY_NORMAL, Phase, TaskOptions
+from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX, NO_LIMITS, NO_OPTIONS, PRIORITY_NORMAL, Phase, TaskOptions
 
 
 def need_task_mode(state: State, content: Content) -> None:
@@ -39,6 +39,10 @@ def holder_of_unique_key(state: State, content: Content) -> tuple[int, tuple[int
         if holder.expires_ms:
             until_ms = min(until_ms, max(holder.expires_ms, holder.delivery.until_ms))
     return (key, holder_id) if until_ms > state.now_ms else None
+
+
+def is_exclusive(state: State, unique_key: str) -> bool:
+    return unique_key.startswith(EXCLUSIVE_KEY_PREFIX) and state.version >= versions.EXCLUSIVE_KEYS
 
 
 def add(state: State, message: Message, batch: dependencies.Batch) -> None:
@@ -130,8 +134,8 @@ def _make_task(state: State, message: Message, batch: dependencies.Batch) -> Non
         task.due_ms, task.delivery = max(task.due_ms, delivery.until_ms), FRESH
     if not state.settings.fifo:
         task.rank = task.since_ms - (options.priority - PRIORITY_NORMAL) * rules.advantage_ms
-    if options.after:
-        batch.append((task, options.after))
+    if options.after and (rules.status_ms or not options.unmet_unix_ms):  # other queues only hold a redriven task
+        batch.append((task, options))
     elif task.delivery.until_ms > state.now_ms:
         task.phase = Phase.IN_FLIGHT
     else:
@@ -160,6 +164,8 @@ def _apply_options(state: State, task: Task, options: TaskOptions) -> None:
 
 def _take_unique_key(state: State, task: Task, unique_key: str) -> None:
     index, unique_ms, scoped = state.index, state.settings.rules.unique_ms, (task.group_id, unique_key)
+    if is_exclusive(state, unique_key):
+        unique_ms = 0
     if (former := index.unique.get(scoped)) is not None:
         index.unique_timers.pop((former[2], former[0]))
     until_ms = state.now_ms + unique_ms if unique_ms else 0

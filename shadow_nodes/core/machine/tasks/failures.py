@@ -13,11 +13,10 @@ from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks.task_index import Task
 from shadowq.protocol import versions
 from shadowq.protocol.limits import KIB
-from shadowq.protocol.tasks import Failure, Phase, WorkReport, failures_bytes
+from shadowq.protocol.tasks import NO_REPORT, Failure, Phase, WorkReport, failures_bytes
 
 FAILURES_MAX = 10
 FAILURES_BYTES_MAX = 16 * KIB
-NO_REPORT = "no report: its consumer has died, lost its connection, or let the visibility timeout end"
 
 
 def note(state: State, task: Task, report: WorkReport) -> None:

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import enqueue, priority_lanes
-from shadow_nodes.core.machine.tasks.task_index import Task
 from shadowq.protocol.commands import Act, Repair
 from shadowq.protocol.damage import WITHHELD_MS
 from shadowq.protocol.tasks import Phase
@@ -30,11 +29,6 @@ def take_back(state: State, command: Repair) -> None:
             priority_lanes.move(state, task, Phase.IN_FLIGHT, delivery)
             if state.settings.fifo:
                 state.index.ages.pop((task.since_ms, key))
-
-
-def is_withheld(state: State, task: Task) -> bool:
-    """No consumer can keep a message for so long."""
-    return task.delivery.until_ms - state.now_ms > WITHHELD_MS // 2
 
 
 def release_all(state: State) -> None:

@@ -48,7 +48,7 @@ def _repair_one(state: State, command: Repair, key: int, number: int) -> Refusal
         if task.delivery.number != number:
             return Refusal.HANDLE_EXPIRED
         _release(state, task)
-    elif task.phase is Phase.IN_FLIGHT and not lost_messages.is_withheld(state, task):
+    elif task.phase is Phase.IN_FLIGHT and not task.is_withheld(state.now_ms):
         return Refusal.NOT_WAITING
     elif command.act is Act.DELETE:
         completion.end(state, task, Phase.CANCELLED, REASON)

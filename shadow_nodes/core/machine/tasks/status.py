@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import failures, priority_lanes
 from shadow_nodes.core.machine.tasks.task_index import Task
@@ -25,7 +27,8 @@ def look_up(state: State, reference: str, group_id: str) -> Task | Status | None
 def describe(state: State, command: Describe) -> Statuses:
     state.sessions.has_large_results = True
     found = [look_up(state, *reference) for reference in command.references]
-    return Statuses([_present_status(state, one) if isinstance(one, Task) else one for one in found])
+    statuses = [_present_status(state, one) if isinstance(one, Task) else one for one in found]
+    return Statuses([one and replace(one, result_apart=0) for one in statuses] if command.brief else statuses)
 
 
 def status_of(state: State, task: Task, phase: Phase, reason: str, time_ms: int, *, result: str = "") -> Status:
@@ -53,6 +56,8 @@ def _present_status(state: State, task: Task) -> Status:
             reason, until_ms = "", task.delivery.until_ms
         case Phase.DELAYED:
             reason, until_ms = "backoff" if task.delivery.number else "", task.due_ms
+        case Phase.BLOCKED if min(task.waits_for, default=0) < 0:
+            reason, until_ms = "dependencies, which must be redriven too", 0
         case Phase.BLOCKED:
             reason, until_ms = "dependencies", 0
         case _:

@@ -6,6 +6,7 @@ Invariant: a task is in ``tasks`` and ``ages``. Its phase says where else: see t
 
 from __future__ import annotations
 
+from hashlib import sha256
 from typing import Any
 
 import msgspec
@@ -14,12 +15,14 @@ from shadow_nodes.core.machine.backlog.message import Message
 from shadow_nodes.core.machine.checkpoints.btree import PAGE_ITEMS_MAX, K, Page, Pages, Tree, V
 from shadow_nodes.core.machine.checkpoints.rows import IndexRow, Kind, RowReader
 from shadow_nodes.core.machine.tasks.fairness_and_rate_limits import ConsumerLoad
+from shadowq.protocol.damage import WITHHELD_MS
 from shadowq.protocol.tasks import Failure, Phase, Status
 
 TEXTS_PER_PAGE_MAX = 16
 """Progress and results are long."""
 
-TREES_OF_VERSION_2 = 19
+FORMER_TREES = {2: 19, 3: 20, 4: 20}
+"""How many trees the index had at each version."""
 
 Timer = tuple[int, int]
 """(time, key of a task)"""
@@ -33,7 +36,8 @@ class Task(Message):
     """A message in the index. Its ``content`` is always None.
 
     ``since_ms``: when its retention period began. ``due_ms``: when its delay or backoff ends. ``expires_ms``: its
-    deadline. ``id``: "" if nobody can ask for it. ``waits_for``: keys of tasks. ``unique_key``: one that ends with it.
+    deadline. ``id``: "" if nobody can ask for it. ``unique_key``: one that ends with it.
+    ``waits_for``: keys of tasks, or a ``placeholder`` for each.
     """
 
     phase: Phase = Phase.BLOCKED
@@ -60,6 +64,15 @@ class Task(Message):
     @property
     def attempts(self) -> int:
         return self.delivery.number - self.unstarted
+
+    def is_withheld(self, now_ms: int) -> bool:
+        """No consumer can keep a message for so long: see lost_messages.py."""
+        return self.delivery.until_ms - now_ms > WITHHELD_MS // 2
+
+
+def placeholder(group_id: str, reference: str) -> int:
+    """Stands for the key of whichever task of this id or name ends next. It is negative, unlike all keys."""
+    return -1 - int.from_bytes(sha256(f"{group_id} {reference}".encode()).digest()[:8]) // 4
 
 
 class Group(msgspec.Struct, array_like=True, gc=False):
@@ -121,9 +134,13 @@ class TaskIndex:
         """By (whether it has failed, key), the ended tasks that others still wait for: how each has failed."""
         self.progress = self._tree(Page[int, str], items_max=TEXTS_PER_PAGE_MAX)
         self.ended = self._tree(Page[str, tuple[int, Status]], items_max=TEXTS_PER_PAGE_MAX)
-        """(when it ended, how) by message id."""
+        """(when its status retention began, how it has ended) by message id."""
         self.ended_timers = self._tree(Page[tuple[int, str], bool])
         self.failures = self._tree(Page[int, tuple[Failure, ...]], items_max=TEXTS_PER_PAGE_MAX)
+        self.readers = self._tree(Page[tuple[str, str], bool])
+        """(id of a task, id of one that depends on it). Unlike ``dependents``, these outlast both tasks."""
+        self.results = self._tree(Page[str, int])
+        """The page of each large result, by message id."""
 
         for tree, (root, count) in zip(self.trees, stored.trees, strict=False):
             tree.root, tree.count = root, count
@@ -134,6 +151,20 @@ class TaskIndex:
         tree = Tree(self.pages, page_type, kind, items_max)
         self.trees.append(tree)
         return tree
+
+    @property
+    def has_dependencies(self) -> bool:
+        return bool(self.dependents.count or self.readers.count)
+
+    def keys_awaiting(self, task: Task) -> list[int]:
+        """Under these keys, others may wait for the task."""
+        if (first := self.dependents.first()) is None or first[0] >= 0:
+            return [task.key]
+        return [task.key, *(placeholder(task.group_id, one) for one in (task.id, task.name) if one)]
+
+    def has_dependents(self, key: int) -> bool:
+        edge = self.dependents.after((key, 0))
+        return edge is not None and edge[0] == key
 
     @property
     def is_empty(self) -> bool:

@@ -16,7 +16,16 @@ from msgspec.structs import replace
 
 from shadow_nodes.core.machine.checkpoints.btree import Tree
 from shadow_nodes.core.machine.state import TICK_INTERVAL_MS, State
-from shadow_nodes.core.machine.tasks import completion, dependencies, dequeue, enqueue, priority_lanes, retiming
+from shadow_nodes.core.machine.tasks import (
+    completion,
+    dependencies,
+    dequeue,
+    ended_tasks,
+    enqueue,
+    priority_lanes,
+    retention,
+    retiming,
+)
 from shadowq.protocol.commands import Delete, Entry, Send, Summary
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX, EXPIRE_PER_ENTRY_MAX
 from shadowq.protocol.tasks import Phase
@@ -55,7 +64,7 @@ def before_entry(state: State, entry: Entry) -> None:
         index.unique.pop(index.unique_timers[timer])
         index.unique_timers.pop(timer)
     for ended in _due(index.ended_timers, now_ms - state.settings.rules.status_ms, budget):
-        completion.forget_status(state, ended)
+        ended_tasks.expire(state, ended)
     if not _outbox_is_full(state):
         for _, key in _due(index.deadlines, now_ms, budget):
             if state.has_moved_enough:
@@ -64,7 +73,7 @@ def before_entry(state: State, entry: Entry) -> None:
         for _, key in _due(index.ages, now_ms - state.settings.retention_ms, budget):
             if state.has_moved_enough:
                 break
-            completion.expire(state, index.tasks[key])
+            retention.expire(state, index.tasks[key])
 
 
 def after_entry(state: State, entry: Entry) -> None:
@@ -88,7 +97,7 @@ def after_entry(state: State, entry: Entry) -> None:
 
 
 def _due(timers: Tree[tuple[int, T], Any], until_ms: int, budget: int) -> Iterator[tuple[int, T]]:
-    """The caller removes each timer before it asks for the next."""
+    """A timer comes again, at the cost of the budget, unless the caller has removed it."""
     while budget and (first := timers.first()) is not None and first[0] <= until_ms:
         budget -= 1
         yield first

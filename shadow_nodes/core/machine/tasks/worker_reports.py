@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from shadow_nodes.core.machine.commands import delete_and_visibility
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.tasks import completion, dequeue, enqueue, failures, priority_lanes
+from shadow_nodes.core.machine.tasks import completion, dequeue, enqueue, failures, priority_lanes, retention
 from shadow_nodes.core.machine.tasks.task_index import Task
 from shadow_nodes.core.machine.tasks.timers import OUTBOX_FULL_MESSAGES
 from shadowq.protocol import versions
@@ -51,6 +51,8 @@ def _report_one(state: State, key: int, number: int, report: WorkReport) -> Refu
     elif flying:
         delivery = replace(message.delivery, until_ms=state.now_ms)
         dequeue.give_back(state, enqueue.as_task(state, message), delivery, report.ms)
+    if report.course is Course.RETRY and isinstance(message, Task):
+        retention.outlast_retry(state, message, report)
     if report.text:
         delete_and_visibility.save_progress(state, key, number, report.text)
     return None

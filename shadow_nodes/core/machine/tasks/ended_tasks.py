@@ -1,0 +1,103 @@
+"""The statuses of tasks that have ended, and for how long they are kept.
+
+Model: a status is kept for the queue's status retention. Since version 5, that of a dead letter is kept for as long as
+it can be redriven, and any status for as long as a task that depends on it may still run. A large result has a page of
+its own, which is read only when an answer leaves the node.
+Invariant: each status has one timer. The ``readers`` of a task go before its status does.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from shadow_nodes.core.machine.checkpoints.rows import Kind
+from shadow_nodes.core.machine.state import State
+from shadowq.protocol import versions
+from shadowq.protocol.commands import Result, Statuses
+from shadowq.protocol.limits import KIB, RETENTION_SECONDS_MAX
+from shadowq.protocol.tasks import Phase, Status
+
+DEAD_LETTER_MS_MAX = 1000 * RETENTION_SECONDS_MAX
+"""No dead-letter queue keeps a message for longer."""
+RECHECK_MS = 3_600_000
+"""A status that is still needed is kept for this long, and then for the status retention once more."""
+INLINE_RESULT_CHARACTERS_MAX = 8 * KIB
+
+
+def keep(state: State, status: Status) -> None:
+    """The task has just ended."""
+    index, status_ms = state.index, state.settings.rules.status_ms
+    if not status_ms and _first_reader(state, status.message_id) is None:
+        _forget_name(state, status)
+        return
+    if (former := index.ended.get(status.message_id)) is not None:
+        _forget(state, *former, with_name=state.version < versions.RESUMED_WORKFLOWS)
+    since_ms = state.now_ms
+    if status.phase is Phase.DEAD_LETTERED and status_ms and state.version >= versions.RESUMED_WORKFLOWS:
+        since_ms += max(0, DEAD_LETTER_MS_MAX - status_ms)
+    if len(status.result) > INLINE_RESULT_CHARACTERS_MAX and state.version >= versions.LARGE_RESULTS:
+        index.results.put(status.message_id, index.pages.add_text(status.result))
+        status = replace(status, result="", result_apart=len(status.result))
+    _put(state, since_ms, status)
+
+
+def expire(state: State, timer: tuple[int, str]) -> None:
+    """One step: it forgets one reader or the status, or it postpones the timer."""
+    index, message_id = state.index, timer[1]
+    since_ms, status = index.ended[message_id]
+    if state.version >= versions.RESUMED_WORKFLOWS and index.keys.get(message_id) is not None:  # it was redriven
+        _forget(state, since_ms, status, with_name=False)
+    elif (reader := _first_reader(state, message_id)) is None:
+        _forget(state, since_ms, status, with_name=True)
+    elif state.settings.rules.status_ms and _may_run(state, reader):
+        index.ended_timers.pop(timer)
+        _put(state, state.now_ms + RECHECK_MS, status)
+    else:
+        index.readers.pop((message_id, reader))
+
+
+def with_results(state: State, result: Result | None) -> Result | None:
+    """Reads the large results of statuses. A task that was forgotten meanwhile is unknown. Raises DamagedError."""
+    if type(result) is not Statuses:
+        return result
+    return Statuses([_with_result(state, one) if one and one.result_apart else one for one in result.found])
+
+
+def _with_result(state: State, status: Status) -> Status | None:
+    page = state.index.results.get(status.message_id)
+    return None if page is None else replace(status, result=state.index.pages.text(page), result_apart=0)
+
+
+def _first_reader(state: State, message_id: str) -> str | None:
+    edge = state.index.readers.after((message_id, ""))
+    return edge[1] if edge is not None and edge[0] == message_id else None
+
+
+def _may_run(state: State, message_id: str) -> bool:
+    if state.index.keys.get(message_id) is not None:
+        return True
+    ended = state.index.ended.get(message_id)
+    if ended is None or ended[1].phase is not Phase.DEAD_LETTERED:
+        return False
+    return ended[1].unix_ms + DEAD_LETTER_MS_MAX > state.now_ms + state.unix_offset_ms
+
+
+def _put(state: State, since_ms: int, status: Status) -> None:
+    state.index.ended.put(status.message_id, (since_ms, status))
+    state.index.ended_timers.put((since_ms, status.message_id), True)
+
+
+def _forget(state: State, since_ms: int, status: Status, *, with_name: bool) -> None:
+    index = state.index
+    index.ended_timers.pop((since_ms, status.message_id))
+    index.ended.pop(status.message_id)
+    if status.result_apart:
+        index.pages.delete(int(Kind.INDEX_PAGE), index.results[status.message_id])
+        index.results.pop(status.message_id)
+    if with_name:
+        _forget_name(state, status)
+
+
+def _forget_name(state: State, status: Status) -> None:
+    if status.name and state.index.names.get((status.group_id, status.name)) == status.message_id:
+        state.index.names.pop((status.group_id, status.name))

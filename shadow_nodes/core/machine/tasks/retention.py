@@ -1,0 +1,70 @@
+"""The retention period of a task, which ends with a dead letter if the queue has a queue for those. Since version 5.
+
+Model: the period bounds how long a task waits for a consumer. It does not end while the task runs, or waits for its
+retry or for another task: it is moved on instead. Other messages expire as in SQS.
+Invariant: no task is kept for ever unless its worker asks for that, since tasks wait only for earlier ones.
+"""
+
+from __future__ import annotations
+
+from shadow_nodes.core.machine import dead_letters
+from shadow_nodes.core.machine.state import State
+from shadow_nodes.core.machine.tasks import completion
+from shadow_nodes.core.machine.tasks.task_index import Task
+from shadowq.protocol import versions
+from shadowq.protocol.limits import VISIBILITY_TIMEOUT_MAX_MS
+from shadowq.protocol.tasks import Action, Phase, WorkReport
+
+
+def is_over(state: State, task: Task) -> bool:
+    return task.since_ms + state.settings.retention_ms <= state.now_ms
+
+
+def expire(state: State, task: Task) -> None:
+    """Its period is over. Afterwards the task has ended, or its period is not over any more."""
+    is_task = _has_new_rules(state, task)
+    if is_task and task.phase is Phase.IN_FLIGHT and task.delivery.until_ms > state.now_ms:
+        _begin_at(state, task, task.delivery.until_ms - state.settings.retention_ms)
+    elif is_task and any(_may_succeed(state, key) for key in task.waits_for):
+        _begin_at(state, task, state.now_ms)
+    elif task.phase is Phase.BLOCKED and state.version >= versions.TASK_FAILURES:
+        drops = state.settings.rules.on_failed_dependency is Action.DROP
+        action = Action.DROP if drops else Action.DEAD_LETTER
+        completion.fail(state, task, action, Phase.EXPIRED, dead_letters.NEVER_RELEASED)
+    else:
+        action = Action.DEAD_LETTER if is_task else Action.DROP
+        completion.fail(state, task, action, Phase.EXPIRED, dead_letters.EXPIRED)
+
+
+def outlast_retry(state: State, task: Task, report: WorkReport) -> None:
+    """Where attempts are unlimited, only the retention period ends a task that always fails. So a backoff counts there.
+
+    So does the time in which workers pass a task on because they do not understand it.
+    """
+    is_limited = state.settings.max_receive_count > 0 and not report.unstarted
+    if is_limited or report.snoozed or report.ms > VISIBILITY_TIMEOUT_MAX_MS:
+        outlast(state, task, max(task.due_ms, state.now_ms))
+
+
+def outlast(state: State, task: Task, due_ms: int) -> None:
+    """The task can be received from then on. If less than half of its period would be left, that begins again."""
+    if due_ms > task.since_ms + state.settings.retention_ms // 2 and _has_new_rules(state, task):
+        _begin_at(state, task, due_ms)
+
+
+def _has_new_rules(state: State, task: Task) -> bool:
+    """A dead letter asks nothing of its queue, and a lost message has nothing left to keep."""
+    is_task = bool(task.id or task.reported) and not task.source
+    return is_task and state.version >= versions.TASK_RETENTION and not task.is_withheld(state.now_ms)
+
+
+def _may_succeed(state: State, key: int) -> bool:
+    return state.index.tasks.get(key) is not None or state.index.releases.get((False, key)) is not None
+
+
+def _begin_at(state: State, task: Task, since_ms: int) -> None:
+    index = state.index
+    index.ages.pop((task.since_ms, task.key))
+    task.since_ms = since_ms
+    index.ages.put((since_ms, task.key), True)
+    index.tasks.put(task.key, task)
