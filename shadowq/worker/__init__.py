@@ -4,6 +4,7 @@ from shadowq.client.backoff import Backoff
 from shadowq.worker.blocking import BlockingClient
 from shadowq.worker.channels import ClientError
 from shadowq.worker.client import Client, Counts, Failure, NewTask, Status, redrive_policy
+from shadowq.worker.conversions import ConversionWarning
 from shadowq.worker.current import current_task
 from shadowq.worker.functions import Function, Queue
 from shadowq.worker.jobs import Job, TaskFailed
@@ -16,6 +17,7 @@ __all__ = [
     "BlockingClient",
     "Client",
     "ClientError",
+    "ConversionWarning",
     "Counts",
     "Fail",
     "Failure",

@@ -62,7 +62,8 @@ class Submitter(Generic[P, R]):
 
     def job(self, task: str) -> Job[R]:
         """An earlier call, by its id or name."""
-        return Job(self._queue.name, task, self._options.get("group", ""), self._client, self._signature.result)
+        group = self._options.get("group", "")
+        return Job(self._queue.name, task, group, self._client, self._signature.result, self._signature.result_type)
 
     def _submission(self, args: Sequence[object], kwargs: Mapping[str, object]) -> Call[str]:
         body = self._signature.body(args, kwargs, self._queue.name, self._options.get("group", ""))
@@ -91,7 +92,7 @@ class Function(Submitter[P, R], Generic[P, R, D]):
 
     def _handle(self, task: Task) -> Any:
         function: Callable[..., object] = self._function
-        result = function(**self._signature.arguments(task.body))
+        result = function(**self._signature.arguments(task.body, ignore_unknown_fields=True))
         return self._awaited(result) if inspect.isawaitable(result) else self._signature.result_text(result)
 
     async def _handle_async(self, task: Task) -> object:

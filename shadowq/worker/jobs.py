@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Generic, NoReturn, TypeVar, cast
+from typing import Any, Generic, NoReturn, TypeVar, cast
 
 from shadowq.protocol.errors import ShadowQError
 from shadowq.worker.blocking import BlockingClient, run_async
@@ -38,11 +38,12 @@ class Job(Generic[R_co]):
     group: str
     _client: BlockingClient = field(repr=False, compare=False)
     _decode: Callable[[str], R_co] = field(repr=False, compare=False)
+    _result_type: Callable[[], object] | None = field(default=None, repr=False, compare=False)
 
     @property
     def output(self) -> R_co:
         """A placeholder for the result in the arguments of another ``submit``. That task waits for this one."""
-        return cast("R_co", Output(self.queue, self.group, self.id))
+        return cast("R_co", Output(self.queue, self.group, self.id, self._result_type() if self._result_type else Any))
 
     def result(self, timeout_s: float | None = None) -> R_co:
         """Waits for the result. Raises TaskFailed, TimeoutError."""
@@ -77,8 +78,9 @@ class Job(Generic[R_co]):
 class Output:
     """Stands for a result among the next task's arguments. Type checkers take it for that, so other uses must fail."""
 
-    def __init__(self, queue: str, group: str, task: str) -> None:
+    def __init__(self, queue: str, group: str, task: str, annotation: object) -> None:
         self._origin = queue, group, task
+        self._annotation = annotation
 
     def __getattr__(self, name: str) -> NoReturn:
         raise AttributeError(MISUSE)
@@ -87,6 +89,11 @@ class Output:
         raise TypeError(MISUSE)
 
     __bool__ = __str__ = __iter__ = __getitem__ = __eq__ = __hash__ = _refuse
+
+
+def type_of(output: Output) -> Any:
+    """The annotation of its function's result."""
+    return output._annotation
 
 
 def task_of(output: Output, queue: str, group: str) -> str:

@@ -1,26 +1,48 @@
 """A function's arguments and result as JSON, by its annotations.
 
-Invariant: whatever is encoded has been decoded once, and has lost no field or number. So a wrong value is an error
-for whoever made it.
+Invariant: a value arrives as it was given, or whoever gave it is told: by an error, a warning or a line in the log.
 """
 
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import inspect
-import math
+import logging
+import sys
+import warnings
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NoReturn, get_type_hints
+from types import GenericAlias
+from typing import Any, get_type_hints
 
 import msgspec
 
 from shadowq.text.quoting import excerpt
 from shadowq.v1.texts import NOT_TEXT
-from shadowq.worker.jobs import MISUSE, Job, Output, task_of
+from shadowq.worker.codec import BAD_VALUE, Codec, unknown_field
+from shadowq.worker.conversions import Conversion, ConversionWarning, conversion_between
+from shadowq.worker.jobs import Output, task_of, type_of
 from shadowq.worker.task import Fail, unstorable
+from shadowq.worker.type_structure import structure_of
 
-_BAD_VALUE = (TypeError, ValueError, RecursionError, msgspec.MsgspecError)
+log = logging.getLogger("shadowq.worker")
+
+SHAPE_DIGITS = 12
+LOGGED_PLACES_MAX = 100
+"""For each function. A recursive type has any number of places."""
+
 _UNRESOLVED = "an annotation is needed at run time, but {}. Define or import it at module level, without TYPE_CHECKING"
+
+
+class Mismatch(Fail):
+    """A well-formed call does not fit this worker's function, so another release may have submitted it.
+
+    ``only_unknown_fields``: the function could run, but without some fields of its arguments.
+    """
+
+    def __init__(self, text: str, only_unknown_fields: bool = False) -> None:
+        super().__init__(text)
+        self.only_unknown_fields = only_unknown_fields
 
 
 class Body(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
@@ -48,7 +70,11 @@ class Signature:
         self._name = name
         self._function = function
         self._types: dict[str, Any] | None = None
+        self._codecs: dict[str, Codec] = {}
+        self._logged_places: set[str] = set()
         self._signature = inspect.signature(function)
+        self._names = frozenset(self._signature.parameters)
+        self._required = frozenset(name for name, one in self._signature.parameters.items() if one.default is one.empty)
         for one in self._signature.parameters.values():
             if one.kind not in (one.POSITIONAL_OR_KEYWORD, one.KEYWORD_ONLY):
                 raise TypeError(
@@ -68,88 +94,101 @@ class Signature:
                 raise TypeError(f"{self._name}(): {_UNRESOLVED.format(error)}") from None
         return self._types
 
+    def shape(self) -> str:
+        """A hash of the parameters and of their types' structure, the same in every process. Raises TypeError."""
+        structure = structure_of({name: self.types().get(name, Any) for name in self._names})
+        return hashlib.sha256(structure.encode()).hexdigest()[:SHAPE_DIGITS]
+
+    def result_type(self) -> Any:
+        """Any, if it is not known."""
+        try:
+            return self.types().get("return", Any)
+        except TypeError:
+            return Any
+
     def body(self, args: Sequence[object], kwargs: Mapping[str, object], queue: str = "", group: str = "") -> Body:
-        """``queue``, ``group``: of the new task. Raises TypeError."""
+        """``queue``, ``group``: of the new task. Raises TypeError, and warns with ConversionWarning."""
         try:
             given = self._signature.bind(*args, **kwargs).arguments
         except TypeError as error:
             raise TypeError(f"{self._name}(): {error}") from None
-        body = Body()
+        body, converted = Body(), []
         if given:
             self.types()
         for name, value in given.items():
             try:
                 if isinstance(value, Output):
                     body.results[name] = task_of(value, queue, group)
-                elif isinstance(value, list | tuple) and value and all(isinstance(one, Output) for one in value):
+                    conversion = conversion_between(type_of(value), self.types().get(name, Any))
+                elif isinstance(value, (list, tuple)) and value and all(isinstance(one, Output) for one in value):
                     body.results[name] = [task_of(one, queue, group) for one in value]
+                    conversion = _conversion_of_outputs(value, self.types().get(name, Any))
                 else:
-                    body.arguments[name] = self._encode(name, value)
-            except _BAD_VALUE as error:
+                    data, conversion = self._codec(name).encode(value)
+                    body.arguments[name] = msgspec.Raw(data)
+            except BAD_VALUE as error:
                 raise TypeError(f"{self._name}(): argument {name}: {error}") from None
+            if conversion:
+                converted.append(f"{self._name}(): argument {name}{conversion.place} {conversion.text}")
+        for text in converted:
+            _warn_caller(text)
         return body
 
-    def arguments(self, text: str) -> dict[str, Any]:
-        """Raises Fail."""
-        found, where = {}, ""
+    def arguments(self, text: str, *, ignore_unknown_fields: bool = False) -> dict[str, Any]:
+        """Raises Mismatch, and a plain Fail if the text is no function call."""
+        found, name = {}, ""
         given = read_body(text).arguments
         try:
-            self._signature.bind(**given)
+            if not (self._names.issuperset(given) and self._required.issubset(given)):
+                self._signature.bind(**given)  # says what is wrong, but is too slow for every task
             for name, data in given.items():
-                where = f"argument {name}: "
-                found[name] = self._decode(name, data)
-        except _BAD_VALUE as error:
-            raise Fail(f"{self._name}(): {where}{error}") from None
+                found[name] = self._codec(name).decode(data)
+            for name, data in () if ignore_unknown_fields else given.items():
+                if (field := unknown_field(data, found[name])) is not None:
+                    problem = f"this worker's type lacks the field {excerpt(repr(field))}"
+                    raise Mismatch(f"{self._name}(): argument {name}: {problem}", only_unknown_fields=True)
+        except BAD_VALUE as error:
+            raise Mismatch(f"{self._name}(): {name and f'argument {name}: '}{error}") from None
         return found
 
     def result_text(self, value: object) -> str:
-        """Raises Fail."""
+        """Raises Fail. A conversion is logged: a warning could be made an error, and fail a task that has run."""
         try:
-            return json_text(self._encode("return", value))
-        except _BAD_VALUE as error:
+            data, conversion = self._codec("return").encode(value)
+            text = json_text(msgspec.Raw(data))
+        except BAD_VALUE as error:
             raise unstorable(error) from None
+        if conversion and conversion.place not in self._logged_places and len(self._logged_places) < LOGGED_PLACES_MAX:
+            self._logged_places.add(conversion.place)
+            log.warning("%s(): result%s %s", self._name, *conversion)
+        return text
 
     def result(self, text: str) -> Any:
         """Raises TypeError."""
         try:
-            return self._decode("return", text or "null")
-        except _BAD_VALUE as error:
+            return self._codec("return").decode(text or "null")
+        except BAD_VALUE as error:
             raise TypeError(f"{self._name}() does not return what this task has stored: {error}") from None
 
-    def _encode(self, name: str, value: object) -> msgspec.Raw:
-        if any(isinstance(one, Job) for one in (value[:1] if isinstance(value, list | tuple) else [value])):
-            raise TypeError("a Job cannot be stored: use job.output for its result in a later step, or job.id")
-        data = msgspec.json.encode(value, enc_hook=_refuse)
-        if b"null" in data:
-            _check_kept(plain := _plain(value), plain)
-        if msgspec.json.encode(decoded := self._decode(name, data)) != data:
-            _check_kept(_plain(value), _plain(decoded))
-        return msgspec.Raw(data)
-
-    def _decode(self, name: str, data: msgspec.Raw | bytes | str) -> Any:
-        return msgspec.json.decode(data, type=self.types().get(name, Any))
+    def _codec(self, name: str) -> Codec:
+        if name not in self._codecs:
+            self._codecs[name] = Codec("result" if name == "return" else name, self.types().get(name, Any))
+        return self._codecs[name]
 
 
-def _plain(value: object) -> object:
-    return msgspec.to_builtins(value, enc_hook=repr)
+def _conversion_of_outputs(outputs: Sequence[Output], annotation: Any) -> Conversion | None:
+    if isinstance(outputs, tuple):
+        return conversion_between(GenericAlias(tuple, tuple(map(type_of, outputs))), annotation)
+    each = (conversion_between(GenericAlias(list, type_of(one)), annotation) for one in outputs)
+    return next(filter(None, each), None)
 
 
-def _check_kept(given: object, kept: object) -> None:
-    """msgspec writes null for infinity and NaN, and skips the fields that a type lacks."""
-    if isinstance(given, float) and not math.isfinite(given):
-        raise ValueError(f"JSON has no number {given}")
-    if isinstance(given, dict) and isinstance(kept, dict):
-        for key, value in given.items():
-            if isinstance(key, str) and key not in kept:
-                raise TypeError(f"the field {excerpt(repr(key))} would be lost: the annotated type lacks it")
-            _check_kept(value, kept.get(key))
-    elif isinstance(given, list | tuple) and isinstance(kept, list | tuple):
-        for pair in zip(given, kept, strict=False):
-            _check_kept(*pair)
-
-
-def _refuse(value: object) -> NoReturn:
-    raise TypeError(MISUSE if isinstance(value, Output) else f"the type {type(value).__name__} is unsupported")
+def _warn_caller(text: str) -> None:
+    """Points at the first line outside this package."""
+    level, frame = 1, sys._getframe()
+    while frame.f_back and frame.f_globals.get("__package__") == __package__:
+        level, frame = level + 1, frame.f_back
+    warnings.warn(text, ConversionWarning, stacklevel=level)
 
 
 def json_text(value: object) -> str:
@@ -160,5 +199,5 @@ def read_body(text: str) -> Body:
     """Raises Fail."""
     try:
         return msgspec.json.decode(text, type=Body)
-    except _BAD_VALUE as error:
+    except BAD_VALUE as error:
         raise Fail(f"the body is not a function call: {error}") from None
