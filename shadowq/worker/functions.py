@@ -75,7 +75,8 @@ class Submitter(Generic[P, R]):
 
     def job(self, task: str) -> Job[R]:
         """An earlier call, by its id or name."""
-        return Job(self._queue.name, task, self._options.get("group", ""), self._client, self._signature.result)
+        group = self._options.get("group", "")
+        return Job(self._queue.name, task, group, self._client, self._signature.result, self._signature.result_type)
 
     def _submission(self, args: Sequence[object], kwargs: Mapping[str, object]) -> Call[str]:
         body = self._signature.body(args, kwargs, self._queue.name, self._options.get("group", ""))
