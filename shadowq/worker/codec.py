@@ -1,7 +1,8 @@
 """One value as JSON, by one annotation.
 
 Invariant: whatever is encoded has been decoded once and compared with the original. A difference is returned if msgspec
-alone makes it and loses no field or number, because programs rely on those conversions. Any other is an error.
+alone makes it and loses no field or number, because programs rely on those conversions. So is the loss of a time zone's
+rules, which leaves the moment as it is. Any other is an error.
 """
 
 from __future__ import annotations
@@ -52,7 +53,8 @@ class Codec:
             try:
                 msgspec.json.decode(msgspec.json.encode(value), type=self._annotation)
             except BAD_VALUE:
-                raise TypeError(f"{self._name}{conversion.place} {conversion.text}") from None
+                if not conversion.is_of_time_zone:
+                    raise TypeError(f"{self._name}{conversion.place} {conversion.text}") from None
             if _encode(decoded) != data:
                 _check_kept(_plain(value), _plain(decoded))
         return data, conversion

@@ -50,6 +50,10 @@ class Conversion(NamedTuple):
     place: str
     text: str
 
+    @property
+    def is_of_time_zone(self) -> bool:
+        return self.text == _ZONE
+
 
 def _retyped(place: str, given: object, arrives: str) -> Conversion:
     remedy = f"Make its annotation and its type agree, or convert it to {arrives} first"

@@ -2,7 +2,8 @@
 
 Model: a call is a task whose metadata names the function, and whose body has the arguments (serialization.py). It waits
 for the tasks whose results it takes, and its worker reads those from their statuses.
-Invariant: a task can run only a function that was registered on its queue.
+Invariants: a task can run only a function that was registered on its queue. A worker gives no call up that a newer one
+may understand: neither while a newer one has declared the queue, nor while one may be about to start.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from shadowq.v1.unique_keys import key_of_function
 from shadowq.worker.background_loop import Call
 from shadowq.worker.blocking import BlockingClient, run, run_async
 from shadowq.worker.client import Client, NewTask, Options, redrive_policy
-from shadowq.worker.handler import DEFAULT_BACKOFF, Handler, NotHere, check_function, check_range
+from shadowq.worker.handler import DEFAULT_BACKOFF, Handler, Mismatch, NotHere, check_function, check_range
 from shadowq.worker.jobs import Job
 from shadowq.worker.queue_declarations import SCHEDULE_PREFIX, Declaration, names_in
 from shadowq.worker.serialization import Signature, json_text, read_body
@@ -31,6 +32,8 @@ from shadowq.worker.task import Fail, Task, Unstorable, text_of
 ATTEMPTS_DEFAULT = 5
 ATTEMPTS_MAX = 999
 """The queue allows one more: see Handler.is_exhausted."""
+DEPLOY_S_MAX = 3600
+"""For so long a call with an unknown function or parameter waits for a worker that has not started yet."""
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -103,13 +106,19 @@ class Function(Submitter[P, R], Generic[P, R, D]):
         """A handler's process finds it by importing its module."""
         return self._function.__qualname__
 
-    def _handle(self, task: Task) -> Any:
+    def _handle(self, task: Task, *, ignore_unknown_fields: bool = False) -> Any:
         function: Callable[..., object] = self._function
-        result = function(**self._signature.arguments(task.body))
+        result = function(**self._signature.arguments(task.body, ignore_unknown_fields=ignore_unknown_fields))
         return self._awaited(result) if inspect.isawaitable(result) else self._result(result)
+
+    def _handle_known_fields(self, task: Task) -> Any:
+        return self._handle(task, ignore_unknown_fields=True)
 
     async def _handle_async(self, task: Task) -> object:
         return await self._handle(task)
+
+    async def _handle_known_fields_async(self, task: Task) -> object:
+        return await self._handle_known_fields(task)
 
     async def _awaited(self, result: Awaitable[object]) -> str | Unstorable:
         return self._result(await result)
@@ -135,7 +144,7 @@ class Queue:
     def __init__(self, declared: Declaration, weight: int, process: bool) -> None:
         self.name = declared.queue
         self.fallback = Handler(self._unknown, weight, None, DEFAULT_BACKOFF, process, prepare=self._leave_to_others)
-        self._declared = declared
+        self._declared = self._applied = declared
         self._handlers: dict[str | bytes, Handler] = {}
         self._signatures: dict[str, Signature] = {}
         self._schedules: dict[str, str] = {}
@@ -170,14 +179,19 @@ class Queue:
                 raise ValueError(f"queue {self.name} has a function {made.name} already: give one of them a name=")
             if cron:
                 self._schedule(made, cron, time_zone, overlap=overlap)
-            handle = made._handle_async if inspect.iscoroutinefunction(function) else made._handle
-            self._handlers[made.name] = replace(
+            is_async = inspect.iscoroutinefunction(function)
+            tolerant = replace(
                 self.fallback,
-                function=handle,
+                function=made._handle_known_fields_async if is_async else made._handle_known_fields,
                 timeout_s=timeout_s,
                 backoff=backoff,
                 attempts=attempts,
                 prepare=fetch_results,
+            )
+            self._handlers[made.name] = replace(
+                tolerant,
+                function=made._handle_async if is_async else made._handle,
+                on_mismatch=partial(self._leave_to_newer, tolerant),
             )
             self._signatures[made.name] = made._signature
             return made
@@ -195,9 +209,9 @@ class Queue:
 
     async def declare(self, client: Client, *, force: bool = False) -> None:
         """``force``: overwrite even newer declarations. Raises ClientError, and TypeError for bad annotations."""
-        for signature in self._signatures.values():
-            signature.types()
-        await self.declaration().apply(client, force=force)
+        shapes = {name: one.shape() for name, one in self._signatures.items()}
+        self._applied = replace(self.declaration(), shapes=shapes)
+        await self._applied.apply(client, force=force)
 
     def _schedule(self, function: Submitter[..., Any], cron: str, time_zone: str, *, overlap: bool) -> None:
         try:
@@ -210,16 +224,30 @@ class Queue:
         self._schedules[SCHEDULE_PREFIX + function.name] = text_of(schedule)
 
     async def _leave_to_others(self, task: Task, client: Client) -> None:
-        if (name := task.metadata.get(FUNCTION)) in names_in(await client.attributes(self.name), FUNCTIONS):
-            raise NotHere(f"this worker lacks the function {name!r} of queue {self.name}")
+        if (name := task.metadata.get(FUNCTION)) and (
+            _may_be_deploying(task) or name in names_in(await client.attributes(self.name), FUNCTIONS)
+        ):
+            raise NotHere(f"this worker lacks the function {excerpt(repr(name))} of queue {self.name}")
+
+    async def _leave_to_newer(self, tolerant: Handler, mismatch: Mismatch, task: Task, client: Client) -> Handler:
+        """To the newest code, an unknown field is one that was removed."""
+        is_early = mismatch.other_parameters and _may_be_deploying(task)
+        if is_early or self._applied.is_outdated(await client.attributes(self.name)):
+            raise NotHere(f"this worker does not understand a call on queue {self.name}: {mismatch}")
+        if not mismatch.only_unknown_fields:
+            raise mismatch
+        return tolerant
 
     async def _unknown(self, task: Task) -> None:
-        """It is retried: during a deployment, another worker may know it."""
         if FUNCTION not in task.metadata:
             raise LookupError(f"the task names no function: it lacks the message attribute {FUNCTION!r}")
         raise LookupError(
             f"this worker has no function {excerpt(repr(task.metadata.get(FUNCTION)))} on queue {self.name}"
         )
+
+
+def _may_be_deploying(task: Task) -> bool:
+    return task.offered_s is not None and task.offered_s < DEPLOY_S_MAX
 
 
 async def fetch_results(task: Task, client: Client) -> None:

@@ -10,18 +10,34 @@ from typing import Any
 
 from shadowq.client.backoff import Backoff
 from shadowq.worker.client import Client
-from shadowq.worker.task import Task
+from shadowq.worker.task import Fail, Task
 
 DEFAULT_BACKOFF = Backoff()
 
 
 class NotHere(Exception):
-    """From ``Handler.prepare``: the task is for another worker, and loses no attempt."""
+    """The task is for another worker, and loses no attempt."""
+
+
+class Mismatch(Fail):
+    """A well-formed call does not fit this worker's function, so another release may have submitted it.
+
+    ``only_unknown_fields``: the function could run, but without some fields of its arguments.
+    ``other_parameters``: the call has an argument that the function lacks, or the other way round.
+    """
+
+    def __init__(self, text: str, *, only_unknown_fields: bool = False, other_parameters: bool = False) -> None:
+        super().__init__(text)
+        self.only_unknown_fields = only_unknown_fields
+        self.other_parameters = other_parameters
 
 
 @dataclass(frozen=True)
 class Handler:
-    """``attempts`` 0: as many as its queue allows. ``prepare``: before each attempt; retried in an outage."""
+    """``attempts`` 0: as many as its queue allows. ``prepare``: before each attempt; retried in an outage.
+
+    ``on_mismatch``: returns the handler to call instead, or raises NotHere or the Mismatch. Also retried in an outage.
+    """
 
     function: Callable[[Task], Any]
     weight: int
@@ -30,6 +46,7 @@ class Handler:
     process: bool
     attempts: int = 0
     prepare: Callable[[Task, Client], Awaitable[None]] | None = None
+    on_mismatch: Callable[[Mismatch, Task, Client], Awaitable[Handler]] | None = None
 
     @cached_property
     def is_async(self) -> bool:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import json
 import logging
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from hashlib import sha256
 from itertools import takewhile
 
@@ -27,12 +27,22 @@ log = logging.getLogger("shadowq.worker")
 
 @dataclass(frozen=True)
 class Declaration:
-    """``attributes``: each as JSON; "" for one that the queue must not have."""
+    """``attributes``: each as JSON; "" for one that the queue must not have. ``shapes``: see ``Signature.shape``."""
 
     queue: str
     dead_letter_queue: str
     attributes: dict[str, str]
     functions: frozenset[str] = frozenset()
+    shapes: dict[str, str] = field(default_factory=dict)
+
+    @property
+    def _hash(self) -> str:
+        declared = [self.attributes, sorted(self.functions), self.shapes]
+        return sha256(json.dumps(declared, sort_keys=True).encode()).hexdigest()[:12]
+
+    def is_outdated(self, attributes: dict[str, str]) -> bool:
+        """``attributes``: those that the queue has."""
+        return self._hash in names_in(attributes, DECLARATIONS)[:-1]
 
     async def submit(self, task: NewTask, client: Client) -> str:
         try:
@@ -45,13 +55,11 @@ class Declaration:
 
     async def apply(self, client: Client, *, force: bool = False) -> None:
         """``force``: also if it is outdated. Later declarations are forgotten, so they can be deployed again."""
-        present = await self._present(client)
-        own = sha256(json.dumps([self.attributes, sorted(self.functions)], sort_keys=True).encode()).hexdigest()[:12]
+        present, own = await self._present(client), self._hash
         history, changes = names_in(present, DECLARATIONS), self._changes(present)
-        if own in history[:-1] and not force:
-            if changes:
-                text = "queue %s keeps the %s of newer code. To roll back, run: shadowq worker MODULE:NAME --declare"
-                log.warning(text, self.queue, ", ".join(changes))
+        if self.is_outdated(present) and not force:
+            text = "queue %s keeps the %s of newer code. To roll back, run: shadowq worker MODULE:NAME --declare"
+            log.warning(text, self.queue, ", ".join(changes) or "functions")
             known = names_in(present, FUNCTIONS)
             changes, record = {}, {FUNCTIONS: _listed(self.functions.union(known)) if known else ""}
         else:

@@ -16,7 +16,7 @@ import re
 import socket
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 from shadowq.client.backoff import Backoff, pauses
 from shadowq.client.poison_tasks import is_suspect
@@ -29,7 +29,7 @@ from shadowq.worker.client import Client
 from shadowq.worker.concurrency import STALLED_S, Held, Slots
 from shadowq.worker.current import TARGET, TASK
 from shadowq.worker.functions import Queue
-from shadowq.worker.handler import Handler, NotHere
+from shadowq.worker.handler import Handler, Mismatch, NotHere
 from shadowq.worker.heartbeats import TaskLease
 from shadowq.worker.pools import Processes, Threads
 from shadowq.worker.task import Fail, Snooze, Task
@@ -42,6 +42,7 @@ IDLE_LOOK_S = 0.01
 PASS_ON_S = 5
 """The delay of a task that is left to other workers. Without one, it would come right back."""
 
+T = TypeVar("T")
 Next = Callable[[Task], Awaitable[object]]
 Middleware = Callable[[Task, Next], Awaitable[object]]
 
@@ -116,15 +117,16 @@ class Run:
                 await self._despite_outages(declared.declare)
         return [queue for queue in self._worker.handlers if self._failures is None or await self._exists(queue)]
 
-    async def _despite_outages(self, call: Callable[[Client], Awaitable[None]]) -> None:
-        for pause_s in pauses(OUTAGE_BACKOFF):
+    async def _despite_outages(self, call: Callable[[Client], Awaitable[T]]) -> T:
+        backoff = pauses(OUTAGE_BACKOFF)
+        while True:
             try:
                 return await call(self.client)
             except ClientError as error:
                 if error.retry_after_s is None or self._failures is not None:
                     raise
                 log.warning("the cluster does not answer, trying again: %s", error)
-                await asyncio.sleep(max(pause_s, error.retry_after_s))
+                await asyncio.sleep(max(next(backoff), error.retry_after_s))
 
     async def _exists(self, queue: str) -> bool:
         try:
@@ -231,7 +233,7 @@ class Run:
         except NotHere as reason:
             if self._loop.time() >= self._quiet_until_s:
                 self._quiet_until_s = self._loop.time() + STALLED_S
-                log.warning("%s: its tasks wait for a worker that has it", reason)
+                log.warning("%s: such tasks wait for another worker", reason)
             return outcomes.unstarted(PASS_ON_S)
         except Snooze as snooze:
             return outcomes.snoozed(snooze.delay_s)
@@ -268,6 +270,15 @@ class Run:
             return await call(task)
 
     async def _call(self, handler: Handler, deadline_s: float | None, task: Task) -> object:
+        try:
+            return await self._call_in_time(handler, deadline_s, task)
+        except Mismatch as mismatch:
+            if handler.on_mismatch is None:
+                raise
+            instead = await self._despite_outages(partial(handler.on_mismatch, mismatch, task))
+        return await self._call_in_time(instead, deadline_s, task)
+
+    async def _call_in_time(self, handler: Handler, deadline_s: float | None, task: Task) -> object:
         if deadline_s is not None and deadline_s <= self._loop.time():
             raise TimeoutError("the task's deadline has passed")
         if handler.process:

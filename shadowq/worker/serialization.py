@@ -21,6 +21,7 @@ from shadowq.text.quoting import excerpt
 from shadowq.v1.texts import NOT_TEXT
 from shadowq.worker.codec import BAD_VALUE, Codec, unknown_field
 from shadowq.worker.conversions import Conversion, ConversionWarning, conversion_between
+from shadowq.worker.handler import Mismatch
 from shadowq.worker.jobs import Output, task_of, type_of
 from shadowq.worker.task import Fail, unstorable
 from shadowq.worker.type_structure import structure_of
@@ -32,17 +33,6 @@ LOGGED_PLACES_MAX = 100
 """For each function. A recursive type has any number of places."""
 
 _UNRESOLVED = "an annotation is needed at run time, but {}. Define or import it at module level, without TYPE_CHECKING"
-
-
-class Mismatch(Fail):
-    """A well-formed call does not fit this worker's function, so another release may have submitted it.
-
-    ``only_unknown_fields``: the function could run, but without some fields of its arguments.
-    """
-
-    def __init__(self, text: str, only_unknown_fields: bool = False) -> None:
-        super().__init__(text)
-        self.only_unknown_fields = only_unknown_fields
 
 
 class Body(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
@@ -138,8 +128,9 @@ class Signature:
         """Raises Mismatch, and a plain Fail if the text is no function call."""
         found, name = {}, ""
         given = read_body(text).arguments
+        binds = self._names.issuperset(given) and self._required.issubset(given)
         try:
-            if not (self._names.issuperset(given) and self._required.issubset(given)):
+            if not binds:
                 self._signature.bind(**given)  # says what is wrong, but is too slow for every task
             for name, data in given.items():
                 found[name] = self._codec(name).decode(data)
@@ -148,11 +139,13 @@ class Signature:
                     problem = f"this worker's type lacks the field {excerpt(repr(field))}"
                     raise Mismatch(f"{self._name}(): argument {name}: {problem}", only_unknown_fields=True)
         except BAD_VALUE as error:
-            raise Mismatch(f"{self._name}(): {name and f'argument {name}: '}{error}") from None
+            raise Mismatch(
+                f"{self._name}(): {name and f'argument {name}: '}{error}", other_parameters=not binds
+            ) from None
         return found
 
     def result_text(self, value: object) -> str:
-        """Raises Fail. A conversion is logged: a warning could be made an error, and fail a task that has run."""
+        """Raises Unstorable. A conversion is logged: a warning could be made an error, and fail a task that has run."""
         try:
             data, conversion = self._codec("return").encode(value)
             text = json_text(msgspec.Raw(data))

@@ -14,7 +14,7 @@ import pytest
 from pydantic import AliasPath, BaseModel, ConfigDict, Field, HttpUrl, RootModel, SecretBytes, SecretStr
 
 from shadowq import Fail, Worker
-from shadowq.worker.serialization import Mismatch
+from shadowq.worker.handler import Mismatch
 from tests.workers.test_values import BERLIN, NONE, call, changed, delivered, echo_of, looks, signature_of
 
 

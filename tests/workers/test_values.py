@@ -27,7 +27,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from shadowq import BlockingClient, ConversionWarning, Fail, Worker
-from shadowq.worker.serialization import Mismatch, Signature, json_text
+from shadowq.worker.handler import Mismatch
+from shadowq.worker.serialization import Signature, json_text
 
 T = TypeVar("T")
 NONE = object()
