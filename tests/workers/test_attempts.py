@@ -245,3 +245,18 @@ def test_dataclasses_and_dates_are_bodies() -> None:
 def test_an_option_of_the_wrong_type_is_named(name: str, value: Any) -> None:
     with pytest.raises(TypeError, match=name):
         NewTask("x", **{name: value})
+
+
+@pytest.mark.parametrize("attempts", [1, 2, 5, 7])
+@pytest.mark.parametrize("lost", [0, 1])
+async def test_a_lost_first_delivery_uses_no_attempt(client: Client, attempts: int, lost: int) -> None:
+    app = Worker()
+
+    @app.queue("q").task(attempts=attempts, backoff=Backoff(0, 0))
+    def fail() -> None:
+        raise KeyError
+
+    job = fail.submit()
+    lose_a_worker(lost)
+    assert len(await app.drain(client)) == attempts
+    assert job.status().reason == "no attempt is left"

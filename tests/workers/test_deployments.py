@@ -5,12 +5,16 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
+from dataclasses import dataclass
+from typing import Any, Literal
 
 import boto3
 import pytest
 
-from shadowq import BlockingClient, Client, ClientError, Worker
+from shadowq import BlockingClient, Client, ClientError, TaskFailed, Worker, current_task
 from shadowq_dev.testing import ShadowQ
+from tests.waiting import until
+from tests.workers.older_cluster import pretend_version
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("shadowq")]
 
@@ -78,9 +82,105 @@ async def test_a_queue_with_too_many_functions_to_list_accepts_any() -> None:
 async def test_a_worker_runs_before_the_upgrade_is_finished(shadowq: ShadowQ, caplog: pytest.LogCaptureFixture) -> None:
     job = added.submit()
     BlockingClient().set_attributes("q", MaxRate=1)
-    (cluster,) = shadowq._server.clusters._clusters.values()
-    cluster.manager.core.env.version = 2
+    pretend_version(shadowq, 2)
     await new.drain()
     found = BlockingClient().attributes("q")
     assert (job.result(), found["MaxRate"], "Functions" in found) == (2, "900", False)
     assert "shadowq upgrade --finish" in caplog.text
+
+
+@dataclass
+class Address:
+    street: str
+
+
+@dataclass
+class AddressWithFloor:
+    street: str
+    floor: int = 0
+
+
+def before(to: Address, by: Literal["post"] = "post") -> str:
+    return f"{to}"
+
+
+def with_parameter(to: Address, by: Literal["post"] = "post", language: str = "en") -> str:
+    return language
+
+
+def with_field(to: AddressWithFloor, by: Literal["post"] = "post") -> str:
+    return str(to.floor)
+
+
+async def with_value(to: Address, by: Literal["post", "drone"] = "post") -> str:
+    return by
+
+
+def release(function: Any) -> tuple[Worker, Any]:
+    worker = Worker()
+    return worker, worker.queue("mails").task("mail", attempts=1)(function)
+
+
+@pytest.mark.parametrize(
+    ("function", "arguments", "result"),
+    [
+        (with_parameter, {"to": Address("a"), "language": "de"}, "de"),
+        (with_field, {"to": AddressWithFloor("a", 3)}, "3"),
+        (with_value, {"to": Address("a"), "by": "drone"}, "drone"),
+    ],
+)
+async def test_an_old_worker_leaves_what_it_does_not_understand(
+    shadowq: ShadowQ, function: Any, arguments: dict[str, Any], result: str
+) -> None:
+    (older, _), (newer, mail) = release(before), release(function)
+    await older.drain()
+    await newer.drain()
+    job = mail.submit(**arguments)
+    for _ in range(3):
+        assert await older.drain() == []
+        shadowq.advance(7200)
+    assert await newer.drain() == []
+    assert (job.result(), job.status().attempts, job.status().failures) == (result, 1, ())
+
+
+@pytest.mark.parametrize("is_deployed", [True, False])
+async def test_a_new_parameter_waits_an_hour_for_its_worker(shadowq: ShadowQ, is_deployed: bool) -> None:
+    (older, _), (newer, mail) = release(before), release(with_parameter)
+    job = mail.submit(Address("a"), language="de")
+    for _ in range(2):
+        assert await older.drain() == []
+        shadowq.advance(3000)
+    await (newer if is_deployed else older).drain()
+    if is_deployed:
+        assert job.result() == "de"
+    else:
+        with pytest.raises(TaskFailed, match="unexpected keyword argument 'language'"):
+            job.result()
+
+
+async def test_the_newest_worker_runs_a_call_with_a_removed_field() -> None:
+    (older, mail), (newer, _) = release(with_field), release(before)
+    await older.drain()
+    job = mail.submit(AddressWithFloor("a", 3))
+    assert await newer.drain() == []
+    assert job.result() == "Address(street='a')"
+
+
+async def test_shutdowns_use_up_no_attempts(client: Client) -> None:
+    worker, attempts = Worker(grace_s=0), []
+
+    @worker.queue("long").task(attempts=1)
+    async def build() -> str:
+        attempts.append(current_task().attempt)
+        if len(attempts) < 8:
+            await asyncio.Event().wait()
+        return "built"
+
+    job = build.submit()
+    for runs in range(1, 8):
+        running = asyncio.create_task(worker.run(client))
+        await until(lambda runs=runs: len(attempts) == runs)
+        worker.stop()
+        await running
+    await worker.drain(client)
+    assert (job.result(), attempts) == ("built", [1] + [2] * 7)

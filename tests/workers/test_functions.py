@@ -122,15 +122,13 @@ async def test_what_fails_says_why_and_is_kept(shadowq: ShadowQ) -> None:
 
     cases = [
         (repeat.submit(None, 1), 2, "no attempt is left.*return value . times.*TypeError"),
-        (repeat.submit("x", 9000), 1, "at most 8192 bytes, not 9002"),
-        (repeat.submit(3, 3), 1, "cannot be stored: Expected `str`, got `int`"),
         (sent("repeat", {"arguments": {"value": "x", "times": "2"}}), 1, "argument times: Expected `int`"),
         (sent("repeat", "text"), 1, "not a function call"),
         (sent("gone", {}), 6, "has no function 'gone' on queue shop"),
     ]
     while not (await cases[-1][0].astatus()).ended:
         await app.drain()
-        shadowq.advance(60)
+        shadowq.advance(600)
     for job, attempts, text in cases:
         with pytest.raises(TaskFailed, match=f"(?s){text}") as caught:
             job.result()

@@ -54,7 +54,7 @@ async def test_a_late_heartbeat_does_not_end_the_wait_for_a_retry(client: Client
 async def test_a_bad_report_harms_no_other(client: Client) -> None:
     await client.submit_many("q", [NewTask("a"), NewTask("b")])
     a, b = (await exchange(client, more=2)).tasks
-    given = {a.receipt: "x" * 9000, b.receipt: "fine", "nonsense": ""}
+    given = {a.receipt: "x" * (256 * 1024 + 1), b.receipt: "fine", "nonsense": ""}
     reports = [{"queue": "q", "receipt": receipt, "done": {"result": text}} for receipt, text in given.items()]
     codes = {answer.receipt: answer.code for answer in (await exchange(client, reports=reports)).answers}
     assert codes == {a.receipt: INVALID_ARGUMENT, b.receipt: OK, "nonsense": INVALID_ARGUMENT}

@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 from datetime import date, timedelta
 
-import boto3
 import pytest
 
 from shadowq import BlockingClient, Client, ClientError, Fail, TaskFailed, Worker
 from shadowq_dev.testing import ShadowQ
 from tests.waiting import wait_for
+from tests.workers.older_cluster import pretend_version
 
 pytestmark = pytest.mark.usefixtures("shadowq")
 
@@ -50,21 +50,6 @@ async def test_a_chain_fans_out_and_in(shadowq: ShadowQ, group: str) -> None:
     assert last.result() == [*range(99), 5]
 
 
-@pytest.mark.long
-async def test_a_failure_ends_the_later_steps_also_after_a_redrive(shadowq: ShadowQ) -> None:
-    first = later.submit(DAY, -1)
-    second = later.submit(first.output)
-    await app.drain()
-    with pytest.raises(TaskFailed, match=f"dependency {first.id}: dead-lettered"):
-        second.result()
-    with pytest.raises(ClientError, match="has no result: it is dead-lettered"):
-        later.submit(first.output)
-    wait_for(lambda: len(shadowq.messages("steps-dead")) == 2, 30)
-    boto3.client("sqs").start_message_move_task(SourceArn="arn:aws:sqs:us-east-1:000000000000:steps-dead")
-    wait_for(lambda: len(shadowq.messages("steps")) == 2, 30)
-    assert f"it needs the result of task {first.id}, which is dead-lettered" in map(str, await app.drain())
-
-
 async def test_what_cannot_be_kept_is_refused(shadowq: ShadowQ) -> None:
     first = later.submit(DAY)
     for submit, text in [
@@ -75,32 +60,55 @@ async def test_what_cannot_be_kept_is_refused(shadowq: ShadowQ) -> None:
         (lambda: f"{first.output}", "job.output has no value"),
         (lambda: later.submit(later.job("nobody").output), "knows no task nobody"),
         (lambda: distances.submit(DAY, [later.job(f"t{n}").output for n in range(101)]), "0 to 100"),
-        (lambda: later.using(delay=4 * DAY_S).submit(first.output), f"keep results for {8 * DAY_S} seconds"),
     ]:
         with pytest.raises((TypeError, AttributeError, ClientError), match=text):
             submit()
     assert BlockingClient().counts("steps") == (1, 0, 0)
-    await app.drain()
-    shadowq.advance(4 * DAY_S)
-    with pytest.raises(ClientError, match="could expire"):
-        later.submit(first.output)
 
 
-async def test_a_step_does_not_expire_in_silence(shadowq: ShadowQ) -> None:
-    first = later.using(delay=4 * DAY_S).submit(DAY)
-    with pytest.raises(ClientError, match="this one would expire first"):
-        later.submit(first.output)
-    second = later.using(delay=4 * DAY_S).submit(first.output)
-    third = later.submit(second.output)
-    BlockingClient().set_attributes("steps-dead", MessageRetentionPeriod=DAY_S)
-    shadowq.advance(4 * DAY_S + 60)
+async def test_steps_wait_for_as_long_as_their_parents_take(shadowq: ShadowQ) -> None:
+    early = later.submit(DAY)
     await app.drain()
-    assert second.result() == DAY + timedelta(2)
-    with pytest.raises(TaskFailed, match=r"dead-lettered: .* while it waited for dependencies"):
-        third.result()
-    assert [one["MessageId"] for one in wait_for(lambda: shadowq.messages("steps-dead"), 30)] == [third.id]
-    with pytest.raises(ClientError, match="has ended already"):
-        third.cancel()
+    late = later.using(delay=300 * DAY_S).submit(DAY, 2)
+    last = distances.submit(early.output, [later.submit(late.output).output])
+    for _ in range(3):
+        assert not last.status().ended
+        shadowq.advance(100 * DAY_S + 60)
+        assert await app.drain() == []
+    assert last.result() == [2]
+    shadowq.advance(8 * DAY_S)
+    assert early.status().state == "unknown"
+
+
+@pytest.mark.parametrize("is_after", [False, True], ids=["before", "after"])
+@pytest.mark.parametrize("end", ["dead-lettered", "cancelled"])
+async def test_a_step_ends_alike_whenever_its_parent_fails(shadowq: ShadowQ, end: str, is_after: bool) -> None:
+    first = later.submit(DAY, -1)
+
+    async def fail() -> None:
+        await (first.acancel() if end == "cancelled" else app.drain())
+
+    if is_after:
+        await fail()
+    jobs = [later.submit(first.output), later.using(after=[first.id]).submit(DAY)]
+    if not is_after:
+        await fail()
+    for job in jobs:
+        with pytest.raises(TaskFailed, match=f"is dead-lettered: dependency {first.id}: {end}"):
+            job.result(30)
+    wait_for(lambda: {job.id for job in jobs} <= {one["MessageId"] for one in shadowq.messages("steps-dead")}, 30)
+
+
+async def test_a_cluster_of_version_4_refuses_a_step_that_it_could_not_keep(shadowq: ShadowQ) -> None:
+    first, delayed = later.submit(DAY), later.using(delay=4 * DAY_S).submit(DAY)
+    pretend_version(shadowq, 4)
+    for submit, text in [
+        (lambda: later.using(delay=4 * DAY_S).submit(first.output), f"keep results for {8 * DAY_S} seconds"),
+        (lambda: later.submit(delayed.output), "this one would expire first"),
+        (lambda: later.using(delay=5 * DAY_S).submit(DAY), "345600 seconds, until .* upgrade --finish"),
+    ]:
+        with pytest.raises(ClientError, match=text):
+            submit()
 
 
 async def test_a_running_task_is_cancelled(client: Client) -> None:

@@ -20,6 +20,7 @@ import pytest
 from shadowq import Backoff, Client, Fail, NewTask, Retry, Task, Worker
 from shadowq.worker.concurrency import Held, Slots
 from shadowq.worker.heartbeats import Heartbeat
+from shadowq.worker.task import Unstorable
 from shadowq_dev.testing import ShadowQ
 from tests.waiting import until, wait_for
 from tests.workers.handlers import in_process
@@ -45,14 +46,14 @@ async def test_how_tasks_end(client: Client, shadowq: ShadowQ) -> None:
     names = ["plain", "huge", "odd", "fails", "breaks", "exits", "retries"]
     await client.submit_many("q", [NewTask("x", name=name) for name in names])
     await client.submit("q", "x", name="next", after="fails")
-    assert set(map(type, await app.drain(client))) == {Fail, KeyError, Retry, SystemExit}
-    unstored = "the task has run, but its result cannot be stored: "
-    huge = unstored + "progress and results have at most 8192 bytes, not 10000000"
+    assert set(map(type, await app.drain(client))) == {Fail, KeyError, Retry, SystemExit, Unstorable}
+    unstored = "shadowq.no-result: the task has run, but its result cannot be stored: "
+    huge = unstored + "it may have at most 262144 bytes, not 10000000"
     odd = unstored + "Encoding objects of type object is unsupported"
     ended = [
         ("done", 1, '{"n":1}'),
-        ("dead-lettered", 1, huge),
-        ("dead-lettered", 1, odd),
+        ("done", 1, huge),
+        ("done", 1, odd),
         ("dead-lettered", 1, "because?"),
     ]
     waits, dependent = ("delayed", 1, "backoff"), ("dead-lettered", 0, "dependency fails: dead-lettered")

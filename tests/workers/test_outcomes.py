@@ -1,0 +1,218 @@
+"""No task is dropped without a trace, none that has succeeded counts as failed, and long waits work."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import boto3
+import pytest
+
+from shadowq import BlockingClient, Client, ResultUnavailable, Retry, Snooze, TaskFailed, Worker, current_task
+from shadowq_dev.testing import ShadowQ
+from tests.waiting import wait_for
+from tests.workers.older_cluster import pretend_version
+
+pytestmark = pytest.mark.usefixtures("shadowq")
+
+DAY_S, RESULT_BYTES = 86_400, 256 * 1024
+KEYS = ["order-1", "Zoë 1, b", "a,b", "\0\ud800", "x" * 5000, "x" * 5001, " ", "shadowq.exclusive:a b"]
+
+
+@pytest.mark.parametrize("name", ["q", "q.fifo"])
+def test_a_unique_key_is_any_text_and_belongs_to_its_function(name: str) -> None:
+    queue, client = Worker().queue(name), BlockingClient()
+    charge, mail = (queue.task(one)(lambda: None).using(group="g") for one in ("charge", "mail"))
+
+    def ids() -> list[str]:
+        jobs = [function.using(unique_key=key).submit() for function in (charge, mail) for key in KEYS]
+        return [*(job.id for job in jobs), *(client.submit(name, "x", group="g", unique_key=key) for key in KEYS)]
+
+    first = ids()
+    assert (len(set(first)), ids()) == (3 * len(KEYS), first)
+    assert [function.using(shared_key="order-1").submit().id for function in (charge, mail)] == [first[-len(KEYS)]] * 2
+
+
+def test_sqs_and_grpc_agree_on_a_key_that_is_no_word() -> None:
+    client, key = BlockingClient(), {"shadowq.unique-key": {"DataType": "String", "StringValue": "Zoë 1, b"}}
+    client.create_queue("q")
+    sent = boto3.client("sqs").send_message(QueueUrl="q", MessageBody="x", MessageAttributes=key)
+    assert client.submit("q", "x", unique_key="Zoë 1, b") == sent["MessageId"]
+
+
+def test_deduplication_by_content_tells_functions_apart() -> None:
+    BlockingClient().create_queue("q.fifo", ContentBasedDeduplication=True)
+    queue = Worker().queue("q.fifo")
+    charge, mail = (queue.task(one)(lambda order: None).using(group="g") for one in ("charge", "mail"))
+    assert charge.submit(1).id == charge.submit(1).id != mail.submit(1).id
+
+
+async def test_a_task_without_a_worker_becomes_a_dead_letter(shadowq: ShadowQ) -> None:
+    job = Worker().queue("q").task("f")(lambda: None).submit()
+    BlockingClient().set_attributes("q-dead", MessageRetentionPeriod=DAY_S)
+    shadowq.advance(5 * DAY_S)
+    with pytest.raises(TaskFailed, match="dead-lettered: retention period"):
+        job.result(30)
+    wait_for(lambda: shadowq.messages("q-dead"), 30)
+    shadowq.advance(DAY_S / 2)
+    assert [one["MessageId"] for one in shadowq.messages("q-dead")] == [job.id]
+
+
+async def test_a_task_that_runs_does_not_expire(shadowq: ShadowQ) -> None:
+    app = Worker(heartbeat_s=600)
+
+    @app.queue("q").task()
+    async def slow() -> str:
+        shadowq.advance(600)
+        return (await job.astatus()).state
+
+    job = slow.submit()
+    shadowq.advance(4 * DAY_S - 300)
+    assert (await app.drain(), job.result()) == ([], "in-flight")
+
+
+# --- results -------------------------------------------------------------------------------------------------------
+
+app = Worker(concurrency=50)
+queue, runs = app.queue("results"), []
+
+
+@queue.task()
+def repeat(text: Any, times: int) -> str:
+    runs.append(times)
+    return text * times
+
+
+@queue.task()
+async def lengths(texts: list[str]) -> list[int]:
+    return list(map(len, texts))
+
+
+async def test_many_large_results_reach_their_jobs_and_children() -> None:
+    jobs = [repeat.submit(chr(ord("A") + place % 20), RESULT_BYTES - 2) for place in range(40)]
+    child = lengths.submit([job.output for job in jobs])
+    assert await app.drain() == []
+    assert [job.result() for job in jobs] == [chr(ord("A") + place % 20) * (RESULT_BYTES - 2) for place in range(40)]
+    assert child.result() == [RESULT_BYTES - 2] * 40
+
+
+@pytest.mark.parametrize(
+    ("arguments", "version", "text"),
+    [
+        (("x", RESULT_BYTES - 1), 5, "at most 262144 bytes, not 262145"),
+        (("é", RESULT_BYTES // 2), 5, "at most 262144 bytes, not 262146"),
+        ((3, 3), 5, "Expected `str`, got `int`"),
+        (("x", 9000), 4, "at most 8192 bytes, not 9002, until .* upgrade --finish"),
+    ],
+)
+async def test_a_task_whose_result_cannot_be_stored_has_succeeded(
+    shadowq: ShadowQ, arguments: tuple[Any, int], version: int, text: str
+) -> None:
+    runs.clear()
+    job = repeat.submit(*arguments)
+    follower, reader = repeat.using(after=[job.id]).submit("a", 1), lengths.submit([job.output])
+    pretend_version(shadowq, version)
+    await app.drain()
+    with pytest.raises(ResultUnavailable, match=text):
+        job.result()
+    with pytest.raises(TaskFailed, match=f"needs the result of task {job.id}: .*{text}"):
+        reader.result()
+    assert (job.status().state, follower.result(), runs) == ("done", "a", [arguments[1], 1])
+
+
+def test_the_results_of_a_batch_fit_into_one_operation() -> None:
+    client, sqs = BlockingClient(), boto3.client("sqs")
+    client.create_queue("q", StatusRetentionSeconds=60)
+    ids = [client.submit("q", "x") for _ in range(5)]
+    messages = sqs.receive_message(QueueUrl="q", MaxNumberOfMessages=5)["Messages"]
+    entries = [
+        {"Id": str(place), "ReceiptHandle": f"{one['ReceiptHandle']}#{'r' * RESULT_BYTES}"}
+        for place, one in enumerate(messages)
+    ]
+    with pytest.raises(sqs.exceptions.ClientError, match="results of a batch have at most 1048576 bytes"):
+        sqs.delete_message_batch(QueueUrl="q", Entries=entries)
+    sqs.delete_message_batch(QueueUrl="q", Entries=entries[:4])
+    assert [len(client.status("q", one).result) for one in ids] == [RESULT_BYTES] * 4 + [0]
+
+
+# --- time ----------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("kind", ["delay", "not_before", "retry", "snooze"])
+async def test_a_wait_may_last_a_year(shadowq: ShadowQ, kind: str) -> None:
+    worker, year, attempts = Worker(), timedelta(365), []
+    errors = {"retry": [Retry(year)], "snooze": [Snooze(year)]}.get(kind, [])
+
+    @worker.queue("q").task(attempts=2)
+    def remind() -> None:
+        if errors:
+            raise errors.pop()
+        attempts.append(current_task().attempt)
+
+    options = {"delay": {"delay": year}, "not_before": {"not_before": datetime.now(UTC) + year}}.get(kind, {})
+    job = remind.using(**options).submit()
+    await worker.drain()
+    shadowq.advance(364 * DAY_S)
+    await worker.drain()
+    assert job.status().state == "delayed"
+    shadowq.advance(4 * DAY_S)
+    await worker.drain()
+    assert (job.result(), attempts) == (None, [2 if kind == "retry" else 1])
+
+
+async def test_a_task_snoozes_beyond_its_attempts_and_its_retention_period(shadowq: ShadowQ) -> None:
+    worker = Worker()
+
+    @worker.queue("q").task(attempts=1)
+    def poll() -> int:
+        task = current_task()
+        task.save(polls := int(task.progress or 0) + 1)
+        if polls < 12:
+            raise Snooze(DAY_S / 2 - 60)
+        return polls
+
+    job = poll.submit()
+    for _ in range(12):
+        assert await worker.drain() == []
+        shadowq.advance(DAY_S / 2)
+    assert (job.result(), job.status().attempts, job.status().failures) == (12, 1, ())
+
+
+async def test_an_older_cluster_waits_as_long_as_it_can(shadowq: ShadowQ, caplog: pytest.LogCaptureFixture) -> None:
+    worker = Worker()
+
+    @worker.queue("q").task()
+    def call() -> None:
+        raise Retry(DAY_S)
+
+    call.submit()
+    pretend_version(shadowq, 4)
+    for seconds, calls in [(0, 1), (11 * 3600, 0), (3600, 1)]:
+        shadowq.advance(seconds)
+        assert len(await worker.drain()) == calls
+    assert "will run again earlier than it has asked" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("name", "attributes"), [("q", {}), ("q", {"UniqueSeconds": 1}), ("q", {"UniqueSeconds": DAY_S}), ("q.fifo", {})]
+)
+async def test_periodic_runs_neither_overlap_nor_pile_up(shadowq: ShadowQ, name: str, attributes: Any) -> None:
+    worker, held = Worker(heartbeat_s=600), []
+
+    @worker.queue(name).task(cron="0 * * * *", overlap=False)
+    async def sync() -> None:
+        shadowq.advance(1500)
+        held.append(len(shadowq.messages(name)))
+
+    async with Client() as client:
+        await worker.queues[name].declare(client)
+        if attributes:
+            await client.set_attributes(name, **attributes)
+    for _ in range(2):
+        held.clear()
+        shadowq.advance(10 * 3600)
+        await asyncio.to_thread(wait_for, lambda: shadowq.messages(name), 30)
+        assert len(shadowq.messages(name)) == 1
+        await worker.drain()
+        assert set(held) == {1}
