@@ -27,6 +27,7 @@ from queue import SimpleQueue
 from typing import Any
 
 from shadowq.worker.current import TARGET, TASK
+from shadowq.worker.hooks import Hooks
 from shadowq.worker.outcomes import traceback_of
 from shadowq.worker.process_logs import forward_logs, log_levels
 from shadowq.worker.task import Task, unstorable
@@ -118,21 +119,23 @@ class Threads:
 class Processes:
     """As many as have been needed at one time. A thread waits for each. One whose task is cancelled is killed."""
 
-    def __init__(self, threads: Threads) -> None:
+    def __init__(self, threads: Threads, hooks: Hooks) -> None:
         self._threads = threads
+        self._hooks = hooks
         self._idle: list[_Child] = []
 
     async def run(self, handler: Blocking, task: Task, timeout_s: float | None) -> object:
-        """Imports do not count against ``timeout_s``. Or each attempt could be killed before its handler begins."""
+        """Imports and start hooks do not count against ``timeout_s``. Or each attempt could be killed in them."""
         self._idle = [child for child in self._idle if child.process.is_alive()]
         child = self._idle.pop() if self._idle else _Child()
         try:
             if handler not in child.imported:
+                prepare = partial(_prepare, handler, self._hooks)
                 async with asyncio.timeout(IMPORT_S_MAX):
-                    await self._threads.run(partial(child.run, partial(_import, handler)), task, child.kill)
+                    await self._threads.run(partial(child.run, prepare), task, child.kill)
                 child.imported.append(handler)
             async with asyncio.timeout(timeout_s):
-                return await self._threads.run(partial(child.run, handler), task, child.kill)
+                return await self._threads.run(partial(child.run, partial(self._hooks.call, handler)), task, child.kill)
         finally:
             if not task.cancelled:
                 self._idle.append(child)
@@ -186,8 +189,9 @@ class _Child:
         return result
 
 
-def _import(handler: Blocking, task: Task) -> None:
-    """Unpickling the handler has done it."""
+def _prepare(handler: Blocking, hooks: Hooks, task: Task) -> None:
+    """Unpickling the handler has imported its module."""
+    hooks.start()
 
 
 def _serve_parent(pipe: Connection, levels: dict[str, int]) -> None:

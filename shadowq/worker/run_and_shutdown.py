@@ -29,6 +29,7 @@ from shadowq.worker.current import TARGET, TASK
 from shadowq.worker.functions import Queue
 from shadowq.worker.handler import Handler, NotHere
 from shadowq.worker.heartbeats import TaskLease
+from shadowq.worker.hooks import Hooks
 from shadowq.worker.pools import Processes, Threads
 from shadowq.worker.task import Task
 from shadowq.worker.work_stream import Link
@@ -56,6 +57,7 @@ class Application(Protocol):
     handlers: dict[str, Handler]
     queues: dict[str, Queue]
     middlewares: list[Middleware]
+    hooks: Hooks
 
 
 class Run:
@@ -72,7 +74,7 @@ class Run:
         self._refusal: ClientError | None = None
         self._over = asyncio.Event()
         self._threads = Threads()
-        self._processes = Processes(self._threads)
+        self._processes = Processes(self._threads, worker.hooks)
         self._slots = Slots(worker.concurrency, worker.processes)
         self._links = self._slots.links.values()
 
@@ -266,10 +268,13 @@ class Run:
             return await self._call_here(handler, task)
 
     async def _call_here(self, handler: Handler, task: Task) -> object:
+        function, hooks = handler.function, self._worker.hooks
         if handler.is_async:
-            return await handler.function(task)
-        result = await self._threads.run(handler.function, task)
-        return await result if inspect.isawaitable(result) else result  # a decorator may hide an async def
+            return await (hooks.call_async(function, task) if hooks.are_needed() else function(task))
+        result = await self._threads.run(partial(hooks.call, function) if hooks.are_needed() else function, task)
+        if inspect.isawaitable(result):  # a decorator may hide an async def
+            return await hooks.call_async(lambda _: result, task)
+        return result
 
 
 def _is_interruption(error: BaseException) -> bool:

@@ -12,6 +12,7 @@ from shadowq.client.backoff import Backoff
 from shadowq.worker.client import Client
 from shadowq.worker.functions import Queue
 from shadowq.worker.handler import DEFAULT_BACKOFF, Handler, check_function, check_range
+from shadowq.worker.hooks import AroundHook, Hooks, StartHook, check_hook
 from shadowq.worker.queue_declarations import Declaration
 from shadowq.worker.run_and_shutdown import Middleware, Run
 from shadowq.worker.run_and_shutdown import Next as Next  # noqa: PLC0414
@@ -21,6 +22,8 @@ RESULTS_S = 7 * 86_400
 
 H = TypeVar("H", bound=Callable[[Task], object])
 M = TypeVar("M", bound=Middleware)
+S = TypeVar("S", bound=StartHook)
+A = TypeVar("A", bound=AroundHook)
 
 
 class Worker:
@@ -48,6 +51,7 @@ class Worker:
         self.handlers: dict[str, Handler] = {}
         self.queues: dict[str, Queue] = {}
         self.middlewares: list[Middleware] = []
+        self.hooks = Hooks()
         self._run: Run | None = None
 
     def task(
@@ -103,6 +107,24 @@ class Worker:
         self.middlewares.append(function)
         return function
 
+    def on_start(self, function: S) -> S:
+        """Runs it once in each thread, process or event loop, before the first task there.
+
+        If it raises, that attempt fails, and it runs again before the next task.
+        """
+        check_hook(function, around=False)
+        self.hooks.on_start.append(function)
+        return function
+
+    def around_task(self, function: A) -> A:
+        """Wraps each attempt, in its own thread or process: ``def timed(task)`` yields once, and the task runs then.
+
+        It sees the task's exception, and can raise another, but cannot suppress it. The first one is the outermost.
+        """
+        check_hook(function, around=True)
+        self.hooks.around_task.append(function)
+        return function
+
     @property
     def client(self) -> Client:
         """For asynchronous handlers that submit tasks."""
@@ -132,6 +154,8 @@ class Worker:
     async def _carry_out(self, run: Run) -> None:
         if self._run is not None:
             raise RuntimeError("the worker is already running")
+        if any(handler.process for handler in self.handlers.values()):
+            self.hooks.check_portable()
         self._run = run
         try:
             await run.run()

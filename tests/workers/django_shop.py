@@ -1,0 +1,90 @@
+"""Functions that use Django's ORM. Django's settings are global, so pytest runs this file in a process of its own."""
+
+import asyncio
+import os
+
+import django
+import pytest
+from asgiref.sync import async_to_sync, sync_to_async
+from django.conf import settings
+from django.db import connection
+from django.test import TestCase
+
+from shadowq import Worker
+
+DATABASE = {"ENGINE": "django.db.backends.sqlite3", "NAME": os.environ["DATABASE"]}
+settings.configure(DATABASES={"default": DATABASE}, TIME_ZONE=None)
+django.setup()
+
+app = Worker(concurrency=1, processes=1)
+
+
+def query(then_break: bool) -> None:
+    connection.cursor().execute("select 1")
+    if then_break:
+        connection.connection.close()
+
+
+@app.queue("thread").task(attempts=1)
+def in_thread(then_break: bool) -> None:
+    query(then_break)
+
+
+@app.queue("process", process=True).task(attempts=1)
+def in_process(then_break: bool) -> None:
+    query(then_break)
+
+
+@app.queue("loop").task(attempts=1)
+async def on_loop(then_break: bool) -> None:
+    await sync_to_async(query)(then_break)
+
+
+@pytest.mark.parametrize("function", [in_thread, in_process, on_loop])
+def test_a_broken_connection_is_replaced(shadowq, function):
+    jobs = [function.submit(then_break) for then_break in (True, False, True, False)]
+    assert asyncio.run(app.drain()) == []
+    assert [job.status().state for job in jobs] == ["done"] * 4
+
+
+def test_async_tasks_keep_their_cursors_but_not_a_broken_connection(shadowq):
+    both = Worker(concurrency=2)
+    queue = both.queue("both")
+
+    @queue.task(attempts=1)
+    async def short(then_break: bool) -> None:
+        await sync_to_async(query)(then_break)
+
+    @queue.task(attempts=1)
+    async def long() -> tuple[int]:
+        cursor = await sync_to_async(lambda: connection.cursor().execute("select 1 union select 2"))()
+        await (await short.asubmit(False)).aresult()
+        row = await sync_to_async(cursor.fetchone)()
+        await (await short.asubmit(True)).aresult()
+        with pytest.raises(Exception, match="closed database"):
+            await (await short.asubmit(False)).aresult()
+        await (await short.asubmit(False)).aresult()
+        return row
+
+    job = long.submit()
+    assert len(asyncio.run(both.drain())) == 1
+    assert job.result() == (1,)
+
+
+def test_a_task_does_not_fail_because_its_connection_cannot_be_closed(shadowq, monkeypatch, caplog):
+    monkeypatch.setattr("django.db.backends.base.base.BaseDatabaseWrapper.get_autocommit", lambda self: 1 / 0)
+    job = in_thread.submit(False)
+    assert asyncio.run(app.drain()) == []
+    assert job.status().state == "done"
+    assert "cannot close Django's old database connections" in caplog.text
+
+
+@pytest.mark.usefixtures("shadowq")
+class TestInATransaction(TestCase):
+    def test_a_drain_leaves_the_transaction_open(self):
+        connection.cursor().execute("create table orders (id)")
+        for drain in (async_to_sync(app.drain), lambda: asyncio.run(app.drain())):
+            on_loop.submit(False)
+            in_thread.submit(False)
+            assert drain() == []
+            assert connection.cursor().execute("select count(*) from orders").fetchone() == (0,)
