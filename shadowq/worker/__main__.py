@@ -17,6 +17,7 @@ from shadowq.protocol.errors import ConfigError
 from shadowq.telemetry.logs import printable, printable_handler
 from shadowq.v1 import TASKS_MAX
 from shadowq.worker import Client, ClientError, Worker
+from shadowq.worker.monkey_patching import refuse_gevent
 
 log = logging.getLogger("shadowq.worker")
 
@@ -38,6 +39,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     try:
         worker = _load(options.app)
+        refuse_gevent()
         _adjust(worker, options.queues, options.concurrency)
         logging.basicConfig(
             level=logging.INFO, handlers=[printable_handler("%(asctime)s %(levelname)s %(name)s: %(message)s")]

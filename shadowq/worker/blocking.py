@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar, Unpack
 
-from shadowq.worker.background_loop import Call, begin
+from shadowq.worker.background_loop import Call, call_and_await, call_and_block
 from shadowq.worker.client import PATIENCE_S, Client, Counts, NewTask, Options, Status, Target
 from shadowq.worker.current import TARGET
 from shadowq.worker.task import text_of
@@ -18,7 +17,7 @@ T = TypeVar("T")
 
 
 class BlockingClient:
-    """A synchronous ``Client``. It is thread-safe and fork-safe, and need not be closed.
+    """A synchronous ``Client``. It is thread-safe and fork-safe, works under gevent, and need not be closed.
 
     Without ``managers`` and ``key``, within a task, it calls the cluster of that task's worker.
     """
@@ -72,13 +71,9 @@ class BlockingClient:
 
 
 def run(client: BlockingClient, call: Call[T], timeout_s: float | None = None) -> T:
-    future = begin(client.target, call)
-    try:
-        return future.result(timeout_s)
-    finally:
-        future.cancel()
+    return call_and_block(client.target, call, timeout_s)
 
 
 async def run_async(client: BlockingClient, call: Call[T]) -> T:
     """On any event loop."""
-    return await asyncio.wrap_future(begin(client.target, call))
+    return await call_and_await(client.target, call)

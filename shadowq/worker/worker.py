@@ -13,6 +13,7 @@ from shadowq.worker.client import Client
 from shadowq.worker.functions import Queue
 from shadowq.worker.handler import DEFAULT_BACKOFF, Handler, check_function, check_range
 from shadowq.worker.hooks import AroundHook, Hooks, StartHook, check_hook
+from shadowq.worker.monkey_patching import refuse_gevent
 from shadowq.worker.queue_declarations import Declaration
 from shadowq.worker.run_and_shutdown import Middleware, Run
 from shadowq.worker.run_and_shutdown import Next as Next  # noqa: PLC0414
@@ -154,6 +155,7 @@ class Worker:
     async def _carry_out(self, run: Run) -> None:
         if self._run is not None:
             raise RuntimeError("the worker is already running")
+        refuse_gevent()
         if any(handler.process for handler in self.handlers.values()):
             self.hooks.check_portable()
         self._run = run

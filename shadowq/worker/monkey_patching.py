@@ -1,0 +1,19 @@
+"""Tells whether gevent has patched this process. gRPC then blocks all greenlets, because its threads are greenlets."""
+
+from __future__ import annotations
+
+import sys
+
+from shadowq.protocol.errors import ConfigError
+
+
+def is_patched_by_gevent() -> bool:
+    """It may become true at any time: gunicorn patches its workers after it has preloaded the application."""
+    is_patched = getattr(sys.modules.get("gevent.monkey"), "is_module_patched", None)
+    return is_patched is not None and any(map(is_patched, ("socket", "select", "threading")))
+
+
+def refuse_gevent() -> None:
+    """Raises ConfigError in a patched process."""
+    if is_patched_by_gevent():
+        raise ConfigError("gevent: a worker cannot run in a monkey-patched process: patch only in the web server")
