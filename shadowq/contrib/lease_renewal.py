@@ -12,7 +12,7 @@ import logging
 import threading
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NamedTuple
@@ -48,7 +48,6 @@ class _Step(NamedTuple):
 @dataclass(eq=False)
 class _Message(Lease[_Step]):
     delivery: Delivery
-    received_s: float
 
 
 _Batch = list[tuple[_Message, _Step]]
@@ -72,16 +71,10 @@ def checked_lease_s(value: object, setting: str) -> int:
 
 
 class LeaseRenewer:
-    """For one process. Threads may share it. Only ``flush`` and ``close`` wait for the network.
+    """For one process. Threads may share it. Only ``flush`` and ``close`` wait for the network."""
 
-    ``progress_of``: what to save with a message that is given back; "" for nothing.
-    """
-
-    def __init__(
-        self, managers: SqsClient, lease_s: int, progress_of: Callable[[Delivery], str] = lambda delivery: ""
-    ) -> None:
+    def __init__(self, managers: SqsClient, lease_s: int) -> None:
         self.lease_s = lease_s
-        self._progress_of = progress_of
         self._interval_s = lease_s / HEARTBEATS_PER_LEASE
         self._managers = managers
         self._changed = threading.Condition()
@@ -98,24 +91,18 @@ class LeaseRenewer:
                     queue = _Queue(delivery.queue)
                     threading.Thread(target=self._run, args=[queue], name="shadowq-leases", daemon=True).start()
                     self._queues[queue.name] = queue
-                known = queue.known.setdefault(delivery.message_id, _Message(delivery, time.monotonic()))
+                known = queue.known.setdefault(delivery.message_id, _Message(delivery))
                 known.delivery.handle = delivery.handle
                 queue.leases.add(known)
                 if known.delivery is delivery:
                     new.append(delivery)
         return new
 
-    def is_fresh(self, delivery: Delivery) -> bool:
-        """Whether its first lease still lasts, so that no other consumer can have got it since."""
-        with self._changed:
-            message = self._message_of(delivery)
-            return message is not None and time.monotonic() - message.received_s < self.lease_s - self._interval_s
-
     def finish(self, delivery: Delivery, result: str = "") -> None:
         self._end(delivery, _Step(None, result))
 
-    def give_back(self, delivery: Delivery, after_s: int = 0) -> None:
-        self._end(delivery, _Step(after_s, self._progress_of(delivery)))
+    def give_back(self, delivery: Delivery, after_s: int = 0, progress: str = "") -> None:
+        self._end(delivery, _Step(after_s, progress))
 
     def flush(self) -> bool:
         """Waits, for one lease at most, until the cluster knows what was finished or given back so far."""

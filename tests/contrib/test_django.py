@@ -8,13 +8,12 @@ import os
 import secrets
 import subprocess
 import threading
-import time
 import zlib
 from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock, patch
+from unittest.mock import patch
 
 import django
 import pytest
@@ -25,7 +24,7 @@ from django.test import override_settings
 from django.utils import timezone
 from django.views.debug import SafeExceptionReporterFilter
 
-from shadowq.contrib.sqs_client import SqsClient, ThrottledError
+from shadowq.contrib.sqs_client import SqsClient, ThrottledError, UnavailableError
 from shadowq_dev.testing import ShadowQ
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.ports import free_ports
@@ -113,44 +112,50 @@ def test_a_throttled_worker_does_not_give_its_task_back(caplog: pytest.LogCaptur
     assert "goes back" not in caplog.text
 
 
-def test_a_first_attempt_starts_before_its_record_is_stored() -> None:
-    call, started = SqsClient.call, threading.Event()
-
-    def held_back(client: SqsClient, action: str, **request: Any) -> object:
-        assert action != "ChangeMessageVisibility" or started.wait(WAIT_S)
-        return call(client, action, **request)
-
-    def receiver(**_: object) -> None:
-        started.set()
-
-    signals.task_started.connect(receiver)  # until it is freed
-    with patch.object(SqsClient, "call", held_back), working() as worker:
-        assert finished(tasks.add.enqueue(1, 2)).worker_ids == [worker.id]
-
-
-@pytest.mark.parametrize(("attempts_max", "earlier"), [(1, []), (2, ["unknown"])])
-def test_a_lost_first_delivery_counts_unless_it_is_the_only_attempt(url: str, attempts_max: int, earlier: list) -> None:
+@pytest.mark.parametrize("attempts_max", [1, 2])
+def test_a_lost_delivery_is_no_attempt(url: str, attempts_max: int) -> None:
     with options(URL=url, MAX_ATTEMPTS=attempts_max):
         result = tasks.add.enqueue(1, 2)
-        assert queues_at(url).receive("default", 1, 0)
+        for _ in range(3):
+            assert queues_at(url).receive("default", 1, 0)
         with working() as worker:
-            assert (finished(result).return_value, result.worker_ids) == (3, [*earlier, worker.id])
+            assert (finished(result).return_value, result.worker_ids) == (3, [worker.id])
+
+
+def test_a_record_whose_answer_is_lost_is_no_attempt(url: str) -> None:
+    call, losses = SqsClient.call, [UnavailableError()]
+
+    def unanswered(client: SqsClient, action: str, **request: Any) -> object:
+        answer = call(client, action, **request)
+        if action == "ChangeMessageVisibility" and losses:
+            raise losses.pop()
+        return answer
+
+    with options(URL=url, MAX_ATTEMPTS=1), patch.object(SqsClient, "call", unanswered), working() as worker:
+        result = finished(tasks.add.enqueue(1, 2))
+    assert (result.return_value, result.worker_ids, losses) == (3, [worker.id], [])
+
+
+def test_a_record_of_version_0_4_is_read() -> None:
+    text = (
+        '{"id":"i","path":"p","args":[1],"kwargs":{},"queue_name":"default","priority":0,"run_after":null,'
+        '"enqueued":1.0,"trace":{},"attempts":[["unknown",2.0]],"requeued":true}'
+    )
+    assert decode(text, Call) == Call("i", "p", [1], {}, "default", 0, None, 1.0, {}, [("unknown", 2.0)])
 
 
 def test_a_task_that_was_finished_elsewhere_while_its_worker_stood_still_does_not_run(url: str) -> None:
-    attempt, clock, ended = Worker._attempt, Mock(wraps=time), threading.Event()
+    attempt, ended = Worker._attempt, threading.Event()
 
     def after_a_pause(worker: Worker, delivery: Any) -> None:
         try:
             queues_at(url).managers.call("DeleteMessage", QueueUrl=delivery.queue, ReceiptHandle=delivery.handle)
-            clock.monotonic = lambda: time.monotonic() + worker._leases.lease_s
             attempt(worker, delivery)
         finally:
             ended.set()
 
     tasks.add.enqueue(1, 2)
     with (
-        patch("shadowq.contrib.lease_renewal.time", clock),
         patch.object(Worker, "_attempt", after_a_pause),
         patch.object(Worker, "_call", return_value=3) as run,
         working(),

@@ -14,7 +14,6 @@ import re
 import secrets
 import time
 from collections.abc import Iterator
-from concurrent.futures import Future, wait
 from datetime import UTC, datetime
 from typing import Any, Final
 
@@ -48,9 +47,6 @@ DEFAULTS: Final[dict[str, Any]] = {
     "QUEUE_ATTRIBUTES": {},
     "REGION": DEFAULT_REGION,
 }
-
-attempts_being_recorded: dict[str, Future[None]] = {}
-"""By result id. A task that has started is RUNNING for all of its process, and each thread has its own backend."""
 
 _split_id = re.compile(r"(.+):([0-9a-f]{24})").fullmatch
 
@@ -129,8 +125,6 @@ class ShadowQBackend(BaseTaskBackend):
 
     def get_result(self, result_id: str) -> Any:
         parts, status = _split_id(str(result_id)), {}
-        if (recording := attempts_being_recorded.get(str(result_id))) is not None:
-            wait([recording], self.lease_s)
         if parts and (not self.queues or parts[1] in self.queues):
             with django_errors(), contextlib.suppress(NoSuchQueueError):
                 status = self.cluster.status(self.cluster.name_for(parts[1]), parts[2])

@@ -22,10 +22,7 @@ TOO_LARGE: Final = "<arguments too large to show>"
 
 
 class Call(msgspec.Struct, frozen=True):
-    """``attempts``: (worker id, when it began) of each. ``trace``: the sender's.
-
-    ``requeued``: its first worker has given it back without running it.
-    """
+    """``attempts``: (worker id, when it began) of each. ``trace``: the sender's."""
 
     id: str
     path: str
@@ -37,7 +34,6 @@ class Call(msgspec.Struct, frozen=True):
     enqueued: float
     trace: dict[str, str] = {}
     attempts: list[tuple[str, float]] = []
-    requeued: bool = False
 
     def body(self) -> str:
         return _json(self)

@@ -1,8 +1,7 @@
 """Runs Django's tasks, each in a thread.
 
-Model: an attempt is recorded before it begins, except for a message's first delivery. That one starts at once, which
-saves a round trip. If its record is lost in a crash, the receive count shows the attempt to the next worker.
-One that has waited here for most of a lease is recorded first, which fails if another worker has finished it.
+Model: an attempt is recorded before it begins, so a delivery that is lost on its way is no attempt. The record is
+refused if another worker has finished the task meanwhile.
 Invariants: a task that kills its workers ends after MAX_ATTEMPTS. No task is abandoned without a recorded attempt.
 A message is deleted only together with its outcome. A task that this worker does not know is left for another one.
 A task that may have crashed earlier workers runs alone.
@@ -25,18 +24,17 @@ from msgspec.structs import replace
 
 from shadowq.client.poison_tasks import is_suspect
 from shadowq.client.tracing import consumer_span
-from shadowq.contrib.django.backend import ShadowQBackend, TaskAbandoned, attempts_being_recorded
+from shadowq.contrib.django.backend import ShadowQBackend, TaskAbandoned
 from shadowq.contrib.django.framework import base, normalize_json, signals
 from shadowq.contrib.django.records import Call, Outcome, decode
 from shadowq.contrib.lease_renewal import LeaseRenewer
 from shadowq.contrib.multi_queue_poll import Inbox, Subscription
 from shadowq.contrib.queues import Delivery
-from shadowq.contrib.sqs_client import NoSuchQueueError, RefusedError, ThrottledError, UnavailableError
+from shadowq.contrib.sqs_client import NoSuchQueueError, ThrottledError, UnavailableError
 
 UNKNOWN_TASK_PAUSE_S: Final = 60
 """During a deployment, a newer worker may know the task."""
 STOP_CHECK_S: Final = 0.2
-UNKNOWN_WORKER: Final = "unknown"
 
 log = logging.getLogger(__name__)
 
@@ -50,11 +48,10 @@ class Worker:
         self._cluster = backend.cluster
         self._queues = [self._cluster.name_for(name) for name in queue_names]
         self._threads = threads
-        self._leases = LeaseRenewer(self._cluster.managers, backend.lease_s, _progress_when_requeued)
+        self._leases = LeaseRenewer(self._cluster.managers, backend.lease_s)
         self._inbox = Inbox(self._cluster, self._leases)
         self._running: set[Delivery] = set()
         self._pool = ThreadPoolExecutor(threads, "shadowq-task")
-        self._recorders = ThreadPoolExecutor(threads, "shadowq-attempt")
         self._entrance = threading.Lock()
         self._places = threading.Semaphore(threads)
 
@@ -72,7 +69,6 @@ class Worker:
         finally:
             self._inbox.close()
             self._pool.shutdown()
-            self._recorders.shutdown()
             self._leases.close()
 
     def _room(self) -> int:
@@ -98,24 +94,14 @@ class Worker:
     def _attempt(self, delivery: Delivery) -> None:
         call = decode(delivery.body, Call)
         task = self._backend.task_of(call)
-        call = replace(call, attempts=self._earlier_attempts(delivery))
+        if saved := delivery.attributes.get("shadowq.progress"):
+            call = replace(call, attempts=decode(saved, Call).attempts)
         lost, attempts_max = len(call.attempts), self._backend.attempts_max
         alone = lost < attempts_max and is_suspect(lost + 1, lost, attempts_max)
         if alone:
             log.warning("task %s may have crashed a worker: it will run alone", call.id)
         with self._taking(self._threads if alone else 1):
             self._begin(delivery, task, call)
-
-    def _earlier_attempts(self, delivery: Delivery) -> list[tuple[str, float]]:
-        saved = decode(delivery.attributes.get("shadowq.progress") or delivery.body, Call)
-        if saved.attempts or saved.requeued or delivery.receive_count == 1 or not self._starts_unrecorded:
-            return saved.attempts
-        return [(UNKNOWN_WORKER, time.time())]
-
-    @property
-    def _starts_unrecorded(self) -> bool:
-        """A delivery that never reached its worker looks like a crash, so it must not be the only attempt."""
-        return self._backend.attempts_max > 1
 
     @contextlib.contextmanager
     def _taking(self, places: int) -> Iterator[None]:
@@ -130,12 +116,7 @@ class Worker:
     def _begin(self, delivery: Delivery, task: Any, call: Call) -> None:
         exhausted = len(call.attempts) >= self._backend.attempts_max
         if not exhausted:
-            call = replace(call, attempts=[*call.attempts, (self.id, time.time())])
-            is_first = delivery.receive_count == len(call.attempts) == 1
-            if is_first and self._starts_unrecorded and self._leases.is_fresh(delivery):
-                attempts_being_recorded[call.id] = self._recorders.submit(self._record_attempt, delivery, call)
-            else:
-                self._record_attempt(delivery, call)
+            call = self._record_attempt(delivery, call)
         try:
             if exhausted:
                 raise TaskAbandoned(f"Its worker was lost in each of {len(call.attempts)} attempts.")
@@ -145,9 +126,10 @@ class Worker:
         except BaseException as error:  # Django logs the exception that is being handled
             self._finish(delivery, task, call, Outcome.failure(time.time(), error))
 
-    def _record_attempt(self, delivery: Delivery, call: Call) -> None:
+    def _record_attempt(self, delivery: Delivery, earlier: Call) -> Call:
         """Waits throttling out: a task that went back could become a dead letter without ever having run."""
         while True:
+            call = replace(earlier, attempts=[*earlier.attempts, (self.id, time.time())])
             try:
                 self._cluster.managers.call(
                     "ChangeMessageVisibility",
@@ -155,11 +137,12 @@ class Worker:
                     ReceiptHandle=f"{delivery.handle}#{call.progress()}",
                     VisibilityTimeout=self._leases.lease_s,
                 )
-            except ThrottledError:
-                if self.stopping:
+            except UnavailableError as error:
+                if self.stopping or not isinstance(error, ThrottledError):
+                    self._leases.give_back(delivery, 0, earlier.progress())  # the record may have been stored
                     raise
             else:
-                return
+                return call
 
     def _call(self, task: Any, call: Call) -> object:
         result = self._backend.result_of(task, call, running=True)
@@ -168,19 +151,6 @@ class Worker:
         return task.call(*context, *result.args, **result.kwargs)
 
     def _finish(self, delivery: Delivery, task: Any, call: Call, outcome: Outcome) -> None:
-        if (recording := attempts_being_recorded.pop(call.id, None)) is not None and recording.exception():
-            try:
-                self._record_attempt(delivery, call)
-            except (RefusedError, UnavailableError) as error:
-                log.warning("the result of task %s will not name its attempt: %s", call.id, error)
         self._leases.finish(delivery, outcome.result())
         self._leases.flush()  # before the next task, which may kill the process
         signals.task_finished.send_robust(type(self._backend), task_result=self._backend.result_of(task, call, outcome))
-
-
-def _progress_when_requeued(delivery: Delivery) -> str:
-    """Tells the next worker that the first delivery was no attempt."""
-    with contextlib.suppress(ValueError):
-        if delivery.receive_count == 1:
-            return replace(decode(delivery.body, Call), requeued=True).progress()
-    return ""
