@@ -2,12 +2,13 @@
 
 import asyncio
 import os
+import re
 
 import django
 import pytest
 from asgiref.sync import async_to_sync, sync_to_async
 from django.conf import settings
-from django.db import connection
+from django.db import connection, models, transaction
 from django.test import TestCase
 
 from shadowq import Worker
@@ -77,6 +78,32 @@ def test_a_task_does_not_fail_because_its_connection_cannot_be_closed(shadowq, m
     assert asyncio.run(app.drain()) == []
     assert job.status().state == "done"
     assert "cannot close Django's old database connections" in caplog.text
+
+
+def test_the_page_submits_on_commit(shadowq, pytestconfig):
+    class Order(models.Model):
+        cart = models.TextField()
+
+        class Meta:
+            app_label = "shop"
+
+    shop, shipped = Worker(), []
+
+    @shop.queue("orders").task()
+    def ship(order: int) -> None:
+        shipped.append(Order.objects.get(id=order).cart)
+
+    with connection.schema_editor() as editor:
+        editor.create_model(Order)
+    page, names = (pytestconfig.rootpath / "docs/applications.md").read_text(), {"Order": Order, "ship": ship}
+    (recipe,) = [code for code in re.findall(r"```python\n(.*?)```", page, re.DOTALL) if "transaction.on_commit" in code]
+    exec(recipe, names)
+    for cart in ("rolled back", "committed"):
+        with transaction.atomic():
+            names["check_out"](cart)
+            assert (asyncio.run(shop.drain()), shipped) == ([], [])
+            transaction.set_rollback(cart == "rolled back")
+    assert (asyncio.run(shop.drain()), shipped) == ([], ["committed"])
 
 
 @pytest.mark.usefixtures("shadowq")

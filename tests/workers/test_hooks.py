@@ -2,6 +2,8 @@
 
 import contextlib
 import os
+import re
+import sqlite3
 import subprocess
 import sys
 import threading
@@ -124,6 +126,18 @@ async def test_hooks_that_cannot_work_are_refused(client):
     app.task("q", process=True)(in_process)
     with pytest.raises(ConfigError, match=r"top level of a module.*generator"):
         await app.drain(client)
+
+
+async def test_the_page(client, monkeypatch, pytestconfig):
+    page, names = (pytestconfig.rootpath / "docs/applications.md").read_text(), {}
+    exec(re.search(r"```python\n(.*?)```", page, re.DOTALL)[1], names)
+    with contextlib.closing(sqlite3.connect(":memory:", check_same_thread=False)) as database:
+        monkeypatch.setattr(sqlite3, "connect", lambda path: database)
+        database.execute("create table shipments (id)")
+        await names["ship"].asubmit(7)
+        assert await names["app"].drain(client) == []
+        database.rollback()
+        assert database.execute("select * from shipments").fetchall() == [(7,)]
 
 
 def test_djangos_connections_need_no_hook(tmp_path, monkeypatch):
