@@ -12,7 +12,7 @@ import logging
 import threading
 import time
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NamedTuple
@@ -34,6 +34,8 @@ ROUND_S_MIN: Final = 0.02
 """So a busy consumer's acknowledgements fill their batches. An idle one's leave at once, as do all on ``flush``."""
 CALLS_MAX: Final = 32
 """At once, for one queue. More than an inbox has receives, so that acknowledgements do not fall behind."""
+TOO_LARGE_STATUSES: Final = (400, 413)
+"""From a cluster that keeps only short results, and from a gateway."""
 
 log = logging.getLogger("shadowq.contrib.leases")  # as released: log settings may name it
 
@@ -43,6 +45,7 @@ class _Step(NamedTuple):
 
     visibility_s: int | None
     result: str = ""
+    instead: Callable[[RefusedError], str] | None = None
 
 
 @dataclass(eq=False)
@@ -98,8 +101,11 @@ class LeaseRenewer:
                     new.append(delivery)
         return new
 
-    def finish(self, delivery: Delivery, result: str = "") -> None:
-        self._end(delivery, _Step(None, result))
+    def finish(
+        self, delivery: Delivery, result: str = "", instead: Callable[[RefusedError], str] | None = None
+    ) -> None:
+        """``instead``: gives a short result if the cluster refuses this one. A long result needs it."""
+        self._end(delivery, _Step(None, result, instead))
 
     def give_back(self, delivery: Delivery, after_s: int = 0, progress: str = "") -> None:
         self._end(delivery, _Step(after_s, progress))
@@ -208,6 +214,8 @@ class LeaseRenewer:
         except NoSuchQueueError:
             return {}
         except RefusedError as error:
+            if batch[0].instead is not None and error.status in TOO_LARGE_STATUSES:
+                return self._call(queue, [_Step(None, batch[0].instead(error))], handles)
             # This is about the key or the clock. The leases are not lost, and the next renewal may succeed.
             log.warning("%d messages of %s may run twice: %s", len(batch), queue, error)
             return {}
@@ -220,9 +228,10 @@ class LeaseRenewer:
 
 
 def _batches(steps: _Batch) -> list[_Batch]:
+    """A long result goes alone: a batch has a limit on its bytes, and is refused as a whole."""
     alike = defaultdict(list)
     for message, step in steps:
-        alike[step.visibility_s is None].append((message, step))
+        alike[message if step.instead else step.visibility_s is None].append((message, step))
     return [
         some[start : start + BATCH_MESSAGES_MAX]
         for some in alike.values()

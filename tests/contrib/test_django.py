@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import json
 import os
+import random
 import secrets
 import subprocess
 import threading
@@ -24,7 +26,8 @@ from django.test import override_settings
 from django.utils import timezone
 from django.views.debug import SafeExceptionReporterFilter
 
-from shadowq.contrib.sqs_client import SqsClient, ThrottledError, UnavailableError
+from shadowq.contrib.sqs_client import RefusedError, SqsClient, ThrottledError, UnavailableError
+from shadowq.v1 import RESULT_BYTES_MAX, TEXT_BYTES_MAX
 from shadowq_dev.testing import ShadowQ
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.ports import free_ports
@@ -34,7 +37,7 @@ from tests.waiting import wait_for
 
 with patch.dict(os.environ, DJANGO_SETTINGS_MODULE="tests.contrib.apps.django_settings"):
     django.setup()
-    from shadowq.contrib.django.backend import BackendUnavailable, TaskAbandoned
+    from shadowq.contrib.django.backend import BackendUnavailable, ReturnValueLost, TaskAbandoned
     from shadowq.contrib.django.framework import InvalidTask, exceptions, signals, task_backends
     from shadowq.contrib.django.records import TOO_LARGE, Call, decode
     from shadowq.contrib.django.worker import Worker
@@ -52,8 +55,8 @@ def _backend(url: str) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def working() -> Iterator[Worker]:
-    worker = Worker(task_backends["default"], ["default", "mail.out"], 2)
+def working(threads: int = 2) -> Iterator[Worker]:
+    worker = Worker(task_backends["default"], ["default", "mail.out"], threads)
     thread = threading.Thread(target=worker.run)
     thread.start()
     try:
@@ -184,10 +187,66 @@ def test_failures_and_large_values() -> None:
         (error,) = finished(tasks.noise.enqueue(50_000, fail=True)).errors
         assert error.exception_class is KeyError
         assert "in noise" in error.traceback
-        assert "store the value elsewhere" in finished(tasks.noise.enqueue(50_000)).errors[0].traceback
+        assert len(finished(tasks.noise.enqueue(50_000)).return_value) == 100_000
         assert finished(tasks.add.enqueue("a" * 50_000, "b")).return_value == "a" * 50_000 + "b"
         large = finished(tasks.length.enqueue(secrets.token_hex(50_000)))
         assert (large.return_value, tasks.length.get_result(large.id).args) == (100_000, [TOO_LARGE])
+
+
+@pytest.mark.parametrize("characters", [range(0x20, 0x7F), range(0x20, 0x800), range(0x4E00, 0x9FFF)])
+def test_values_of_256_kib_that_do_not_compress(characters: range) -> None:
+    def size(value: object) -> int:
+        return len(json.dumps(value, ensure_ascii=False).encode())
+
+    text = "".join(map(chr, random.Random(1).choices(characters, k=RESULT_BYTES_MAX)))
+    while (excess := size(text) - RESULT_BYTES_MAX) > 0:
+        text = text[: -max(excess // 3, 1)]
+    text += "x" * -excess
+    values = [text, [text[20:], "\uffff"], {"finished": text[20:]}, text, text, text]
+    with patch.object(Worker, "_call", lambda worker, task, call: values[call.args[0]]), working(6):
+        results = [tasks.note.enqueue(place) for place in range(len(values))]
+        assert [finished(result).return_value for result in results] == values
+    assert all(result.finished_at for result in results)
+
+
+@pytest.mark.parametrize(
+    ("make", "reason"),
+    [
+        (lambda: secrets.token_hex(RESULT_BYTES_MAX), "store the value elsewhere"),
+        (lambda: "x" * 2**24, "store the value elsewhere"),
+        (object, "Unsupported type"),
+        (lambda: {(1, 2): 3}, "unhashable"),
+    ],
+)
+def test_a_task_whose_value_cannot_be_stored_has_succeeded(make: Any, reason: str, caplog: Any) -> None:
+    with patch.object(Worker, "_call", return_value=make()) as run, working():
+        result = finished(tasks.add.enqueue(1, 2))
+    assert (result.status, result.errors, run.call_count) == ("SUCCESSFUL", [], 1)
+    with pytest.raises(ReturnValueLost, match=reason):
+        _ = result.return_value
+    assert f"task {result.id} has succeeded, but its return value is not stored" in caplog.text
+
+
+def test_an_older_cluster_refuses_only_the_long_result(caplog: pytest.LogCaptureFixture) -> None:
+    call, signalled = SqsClient.call, {}
+
+    def older(client: SqsClient, action: str, **request: Any) -> object:
+        if any(len(entry["ReceiptHandle"].partition("#")[2]) > TEXT_BYTES_MAX for entry in request.get("Entries", ())):
+            raise RefusedError("at most 8192 bytes", "InvalidParameterValue")
+        return call(client, action, **request)
+
+    def receiver(task_result: Any, **_: object) -> None:
+        signalled[task_result.id] = task_result
+
+    signals.task_finished.connect(receiver)  # until it is freed
+    long, short = tasks.noise.enqueue(50_000), tasks.noise.enqueue(1)
+    with patch.object(SqsClient, "call", older), working():
+        assert len(finished(short).return_value) == 2
+        assert (finished(long).status, long.attempts) == ("SUCCESSFUL", 1)
+    for result in (long, signalled[long.id]):
+        with pytest.raises(ReturnValueLost, match="at most 8192 bytes"):
+            _ = result.return_value
+    assert "may run twice" not in caplog.text
 
 
 def test_deferred_and_cancelled_tasks(dev: ShadowQ, url: str) -> None:

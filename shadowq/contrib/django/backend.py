@@ -59,6 +59,22 @@ class TaskAbandoned(exceptions.TaskException):
     """The error of a task that has ended without a worker's report."""
 
 
+class ReturnValueLost(exceptions.TaskException, ValueError):
+    """The task has succeeded, but its return value could not be stored."""
+
+
+class _TaskResult(base.TaskResult):
+    """``refresh`` copies only Django's own fields, so a ReturnValueLost takes the place of the value."""
+
+    __slots__ = ()
+
+    @property
+    def return_value(self) -> Any:
+        if isinstance(value := super().return_value, ReturnValueLost):
+            raise ReturnValueLost(*value.args)
+        return value
+
+
 @contextlib.contextmanager
 def django_errors() -> Iterator[None]:
     try:
@@ -132,7 +148,7 @@ class ShadowQBackend(BaseTaskBackend):
             raise exceptions.TaskResultDoesNotExist(result_id)
         call, outcome = decode(status["progress"], Call), None
         if "result" in status:
-            outcome = decode(status["result"], Outcome)
+            outcome = Outcome.of(status["result"], status["endedTimestamp"] / 1000)
         elif "endedTimestamp" in status:
             error = TaskAbandoned(f"Its message is {status['state']}: {status.get('reason', 'no worker did that')}.")
             outcome = Outcome.failure(status["endedTimestamp"] / 1000, error)
@@ -156,7 +172,7 @@ class ShadowQBackend(BaseTaskBackend):
             status = "FAILED" if outcome.error else "SUCCESSFUL"
             if outcome.error:
                 errors.append(base.TaskError(exception_class_path=outcome.error, traceback=outcome.traceback))
-        result = base.TaskResult(
+        result = _TaskResult(
             task=task,
             id=call.id,
             status=base.TaskResultStatus(status),
@@ -170,7 +186,10 @@ class ShadowQBackend(BaseTaskBackend):
             errors=errors,
             worker_ids=[worker_id for worker_id, _ in call.attempts],
         )
-        object.__setattr__(result, "_return_value", outcome.value if outcome else None)  # as Django's own backends do
+        if outcome is not None:
+            lost = outcome.lost and f"The task has succeeded, but its return value was not stored: {outcome.lost}"
+            value = ReturnValueLost(lost) if lost else outcome.value
+            object.__setattr__(result, "_return_value", value)  # as Django's own backends do
         return result
 
 

@@ -2,22 +2,27 @@
 
 Model: the message's body is the Call. Its progress is the Call too, with the attempts so far, because a status does
 not show the body. Its result is the Outcome, which is stored by the same operation that deletes the message.
+A short record is JSON, and a longer one is compressed. A return value that fits in neither way is stored *bare*: as
+its own JSON, without an Outcome around it.
 Times are Unix time in seconds.
 """
 
 from __future__ import annotations
 
-import base64
 import json
 import zlib
+from base64 import b85decode, b85encode
 from traceback import format_exception
 from typing import Any, Final, TypeVar
 
 import msgspec
 from msgspec.structs import asdict, replace
 
-TEXT_BYTES_MAX: Final = 8 * 1024
-"""ShadowQ's limit for progress, and for a result."""
+from shadowq.v1 import RESULT_BYTES_MAX, TEXT_BYTES_MAX
+from shadowq.v1.texts import NOT_TEXT
+
+UNPACKED_BYTES_MAX: Final = 8 * 2**20
+"""A message's body could unpack to 800 MB. No record within TEXT_BYTES_MAX unpacks to more than this."""
 TOO_LARGE: Final = "<arguments too large to show>"
 
 
@@ -44,12 +49,13 @@ class Call(msgspec.Struct, frozen=True):
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """``error``: the path of the exception's class, or "" after a success."""
+    """``error``: the path of the exception's class, or "" after a success. ``lost``: why a success has no value."""
 
     finished: float
     value: Any = None
     error: str = ""
     traceback: str = ""
+    lost: str = ""
 
     @classmethod
     def failure(cls, finished: float, error: BaseException) -> Outcome:
@@ -60,15 +66,24 @@ class Outcome(msgspec.Struct, frozen=True):
             outcome = replace(outcome, traceback=f"{text[:kept]}\n[...]\n{text[-kept:]}")
         return outcome
 
+    @classmethod
+    def of(cls, result: str, ended: float) -> Outcome:
+        """The reverse of ``result``. ``ended``: when the queue has stored it. Raises ValueError."""
+        is_bare = len(result.encode()) > TEXT_BYTES_MAX and result.startswith(('"', "[", "{"))
+        return cls(ended, json.loads(result)) if is_bare else decode(result, Outcome)
+
     def result(self) -> str:
-        """Raises ValueError if the value is too large."""
-        text = _packed(self)
-        if len(text) > TEXT_BYTES_MAX:
+        """Raises ValueError if the value is too large, and TypeError if it is not JSON."""
+        if len(text := _packed(self)) <= RESULT_BYTES_MAX:
+            return text
+        bare = json.dumps(self.value, separators=(",", ":"), ensure_ascii=False)
+        bare = NOT_TEXT.sub(lambda found: f"\\u{ord(found[0]):04x}", bare)
+        if (size := len(bare.encode())) > RESULT_BYTES_MAX:
             raise ValueError(
-                f"The task has run, but its return value takes {len(text)} bytes after compression. "
-                f"ShadowQ keeps {TEXT_BYTES_MAX}: store the value elsewhere, and return where it is."
+                f"its JSON has {size} bytes, and ShadowQ keeps {RESULT_BYTES_MAX}: "
+                "store the value elsewhere, and return where it is"
             )
-        return text
+        return bare
 
 
 Record = TypeVar("Record", Call, Outcome)
@@ -77,8 +92,7 @@ Record = TypeVar("Record", Call, Outcome)
 def decode(text: str, kind: type[Record]) -> Record:
     """Raises ValueError."""
     try:
-        packed = len(text) <= TEXT_BYTES_MAX and not text.startswith("{")  # a whole body could unpack to 800 MB
-        plain = zlib.decompress(base64.b85decode(text)) if packed else text
+        plain = text if text.startswith("{") else zlib.decompressobj().decompress(b85decode(text), UNPACKED_BYTES_MAX)
         return msgspec.convert(json.loads(plain), kind)
     except (ValueError, RecursionError, zlib.error, msgspec.ValidationError) as error:
         raise ValueError(f"not a record of a Django task: {error}") from None
@@ -91,4 +105,8 @@ def _json(record: Call | Outcome) -> str:
 
 def _packed(record: Call | Outcome) -> str:
     text = _json(record)
-    return text if len(text) <= TEXT_BYTES_MAX else base64.b85encode(zlib.compress(text.encode())).decode()
+    return (
+        text
+        if not TEXT_BYTES_MAX < len(text) <= UNPACKED_BYTES_MAX
+        else b85encode(zlib.compress(text.encode())).decode()
+    )

@@ -31,6 +31,8 @@ from shadowq.contrib.lease_renewal import LeaseRenewer
 from shadowq.contrib.multi_queue_poll import Inbox, Subscription
 from shadowq.contrib.queues import Delivery
 from shadowq.contrib.sqs_client import NoSuchQueueError, ThrottledError, UnavailableError
+from shadowq.v1 import ERROR_BYTES_MAX, TEXT_BYTES_MAX
+from shadowq.v1.texts import fitted
 
 UNKNOWN_TASK_PAUSE_S: Final = 60
 """During a deployment, a newer worker may know the task."""
@@ -121,10 +123,11 @@ class Worker:
             if exhausted:
                 raise TaskAbandoned(f"Its worker was lost in each of {len(call.attempts)} attempts.")
             with consumer_span(call.path, call.trace):
-                value = normalize_json(self._call(task, call))
-            self._finish(delivery, task, call, Outcome(time.time(), value))
+                value = self._call(task, call)
         except BaseException as error:  # Django logs the exception that is being handled
             self._finish(delivery, task, call, Outcome.failure(time.time(), error))
+        else:
+            self._finish(delivery, task, call, Outcome(time.time(), value))
 
     def _record_attempt(self, delivery: Delivery, earlier: Call) -> Call:
         """Waits throttling out: a task that went back could become a dead letter without ever having run."""
@@ -151,6 +154,19 @@ class Worker:
         return task.call(*context, *result.args, **result.kwargs)
 
     def _finish(self, delivery: Delivery, task: Any, call: Call, outcome: Outcome) -> None:
-        self._leases.finish(delivery, outcome.result())
+        """A task that has run ends here, whatever becomes of its return value."""
+
+        def without_value(error: Exception) -> str:
+            nonlocal outcome
+            outcome = Outcome(outcome.finished, lost=fitted(str(error) or repr(error), ERROR_BYTES_MAX))
+            log.error("task %s has succeeded, but its return value is not stored: %s", call.id, outcome.lost)
+            return outcome.result()
+
+        try:
+            outcome = replace(outcome, value=normalize_json(outcome.value))
+            result = outcome.result()
+        except Exception as error:
+            result = without_value(error)
+        self._leases.finish(delivery, result, without_value if len(result.encode()) > TEXT_BYTES_MAX else None)
         self._leases.flush()  # before the next task, which may kill the process
         signals.task_finished.send_robust(type(self._backend), task_result=self._backend.result_of(task, call, outcome))
