@@ -96,7 +96,7 @@ def test_the_page_submits_on_commit(shadowq, pytestconfig):
     with connection.schema_editor() as editor:
         editor.create_model(Order)
     page, names = (pytestconfig.rootpath / "docs/applications.md").read_text(), {"Order": Order, "ship": ship}
-    (recipe,) = [code for code in re.findall(r"```python\n(.*?)```", page, re.DOTALL) if "transaction.on_commit" in code]
+    (recipe,) = [code for code in re.findall(r"```python\n(.*?)```", page, re.DOTALL) if ".on_commit(" in code]
     exec(recipe, names)
     for cart in ("rolled back", "committed"):
         with transaction.atomic():

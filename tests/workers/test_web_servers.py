@@ -21,7 +21,7 @@ from tests.workers.web_app import app
 pytestmark = pytest.mark.cluster
 
 WAIT_S = 60
-GUNICORN = "gunicorn tests.workers.web_app:wsgi --no-control-socket --bind fd://{}"
+GUNICORN = "gunicorn tests.workers.web_app:wsgi -c python:tests.workers.gunicorn_settings --bind fd://{}"
 UVICORN = "uvicorn tests.workers.web_app:asgi --lifespan off --fd {}"
 PATCH = "from gevent import monkey; monkey.patch_all()\n"
 
