@@ -34,6 +34,8 @@ ROUND_S_MIN: Final = 0.02
 """So a busy consumer's acknowledgements fill their batches. An idle one's leave at once, as do all on ``flush``."""
 CALLS_MAX: Final = 32
 """At once, for one queue. More than an inbox has receives, so that acknowledgements do not fall behind."""
+TOO_LARGE_STATUSES: Final = (400, 413)
+"""From a cluster that keeps only short results, and from a gateway."""
 
 log = logging.getLogger("shadowq.contrib.leases")  # as released: log settings may name it
 
@@ -43,12 +45,12 @@ class _Step(NamedTuple):
 
     visibility_s: int | None
     result: str = ""
+    instead: Callable[[RefusedError], str] | None = None
 
 
 @dataclass(eq=False)
 class _Message(Lease[_Step]):
     delivery: Delivery
-    received_s: float
 
 
 _Batch = list[tuple[_Message, _Step]]
@@ -72,16 +74,10 @@ def checked_lease_s(value: object, setting: str) -> int:
 
 
 class LeaseRenewer:
-    """For one process. Threads may share it. Only ``flush`` and ``close`` wait for the network.
+    """For one process. Threads may share it. Only ``flush`` and ``close`` wait for the network."""
 
-    ``progress_of``: what to save with a message that is given back; "" for nothing.
-    """
-
-    def __init__(
-        self, managers: SqsClient, lease_s: int, progress_of: Callable[[Delivery], str] = lambda delivery: ""
-    ) -> None:
+    def __init__(self, managers: SqsClient, lease_s: int) -> None:
         self.lease_s = lease_s
-        self._progress_of = progress_of
         self._interval_s = lease_s / HEARTBEATS_PER_LEASE
         self._managers = managers
         self._changed = threading.Condition()
@@ -98,24 +94,21 @@ class LeaseRenewer:
                     queue = _Queue(delivery.queue)
                     threading.Thread(target=self._run, args=[queue], name="shadowq-leases", daemon=True).start()
                     self._queues[queue.name] = queue
-                known = queue.known.setdefault(delivery.message_id, _Message(delivery, time.monotonic()))
+                known = queue.known.setdefault(delivery.message_id, _Message(delivery))
                 known.delivery.handle = delivery.handle
                 queue.leases.add(known)
                 if known.delivery is delivery:
                     new.append(delivery)
         return new
 
-    def is_fresh(self, delivery: Delivery) -> bool:
-        """Whether its first lease still lasts, so that no other consumer can have got it since."""
-        with self._changed:
-            message = self._message_of(delivery)
-            return message is not None and time.monotonic() - message.received_s < self.lease_s - self._interval_s
+    def finish(
+        self, delivery: Delivery, result: str = "", instead: Callable[[RefusedError], str] | None = None
+    ) -> None:
+        """``instead``: gives a short result if the cluster refuses this one. A long result needs it."""
+        self._end(delivery, _Step(None, result, instead))
 
-    def finish(self, delivery: Delivery, result: str = "") -> None:
-        self._end(delivery, _Step(None, result))
-
-    def give_back(self, delivery: Delivery, after_s: int = 0) -> None:
-        self._end(delivery, _Step(after_s, self._progress_of(delivery)))
+    def give_back(self, delivery: Delivery, after_s: int = 0, progress: str = "") -> None:
+        self._end(delivery, _Step(after_s, progress))
 
     def flush(self) -> bool:
         """Waits, for one lease at most, until the cluster knows what was finished or given back so far."""
@@ -221,6 +214,8 @@ class LeaseRenewer:
         except NoSuchQueueError:
             return {}
         except RefusedError as error:
+            if batch[0].instead is not None and error.status in TOO_LARGE_STATUSES:
+                return self._call(queue, [_Step(None, batch[0].instead(error))], handles)
             # This is about the key or the clock. The leases are not lost, and the next renewal may succeed.
             log.warning("%d messages of %s may run twice: %s", len(batch), queue, error)
             return {}
@@ -233,9 +228,10 @@ class LeaseRenewer:
 
 
 def _batches(steps: _Batch) -> list[_Batch]:
+    """A long result goes alone: a batch has a limit on its bytes, and is refused as a whole."""
     alike = defaultdict(list)
     for message, step in steps:
-        alike[step.visibility_s is None].append((message, step))
+        alike[message if step.instead else step.visibility_s is None].append((message, step))
     return [
         some[start : start + BATCH_MESSAGES_MAX]
         for some in alike.values()

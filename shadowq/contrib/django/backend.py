@@ -14,7 +14,6 @@ import re
 import secrets
 import time
 from collections.abc import Iterator
-from concurrent.futures import Future, wait
 from datetime import UTC, datetime
 from typing import Any, Final
 
@@ -49,9 +48,6 @@ DEFAULTS: Final[dict[str, Any]] = {
     "REGION": DEFAULT_REGION,
 }
 
-attempts_being_recorded: dict[str, Future[None]] = {}
-"""By result id. A task that has started is RUNNING for all of its process, and each thread has its own backend."""
-
 _split_id = re.compile(r"(.+):([0-9a-f]{24})").fullmatch
 
 
@@ -61,6 +57,22 @@ class BackendUnavailable(exceptions.TaskException):
 
 class TaskAbandoned(exceptions.TaskException):
     """The error of a task that has ended without a worker's report."""
+
+
+class ReturnValueLost(exceptions.TaskException, ValueError):
+    """The task has succeeded, but its return value could not be stored."""
+
+
+class _TaskResult(base.TaskResult):
+    """``refresh`` copies only Django's own fields, so a ReturnValueLost takes the place of the value."""
+
+    __slots__ = ()
+
+    @property
+    def return_value(self) -> Any:
+        if isinstance(value := super().return_value, ReturnValueLost):
+            raise ReturnValueLost(*value.args)
+        return value
 
 
 @contextlib.contextmanager
@@ -129,8 +141,6 @@ class ShadowQBackend(BaseTaskBackend):
 
     def get_result(self, result_id: str) -> Any:
         parts, status = _split_id(str(result_id)), {}
-        if (recording := attempts_being_recorded.get(str(result_id))) is not None:
-            wait([recording], self.lease_s)
         if parts and (not self.queues or parts[1] in self.queues):
             with django_errors(), contextlib.suppress(NoSuchQueueError):
                 status = self.cluster.status(self.cluster.name_for(parts[1]), parts[2])
@@ -138,7 +148,7 @@ class ShadowQBackend(BaseTaskBackend):
             raise exceptions.TaskResultDoesNotExist(result_id)
         call, outcome = decode(status["progress"], Call), None
         if "result" in status:
-            outcome = decode(status["result"], Outcome)
+            outcome = Outcome.of(status["result"], status["endedTimestamp"] / 1000)
         elif "endedTimestamp" in status:
             error = TaskAbandoned(f"Its message is {status['state']}: {status.get('reason', 'no worker did that')}.")
             outcome = Outcome.failure(status["endedTimestamp"] / 1000, error)
@@ -162,7 +172,7 @@ class ShadowQBackend(BaseTaskBackend):
             status = "FAILED" if outcome.error else "SUCCESSFUL"
             if outcome.error:
                 errors.append(base.TaskError(exception_class_path=outcome.error, traceback=outcome.traceback))
-        result = base.TaskResult(
+        result = _TaskResult(
             task=task,
             id=call.id,
             status=base.TaskResultStatus(status),
@@ -176,7 +186,10 @@ class ShadowQBackend(BaseTaskBackend):
             errors=errors,
             worker_ids=[worker_id for worker_id, _ in call.attempts],
         )
-        object.__setattr__(result, "_return_value", outcome.value if outcome else None)  # as Django's own backends do
+        if outcome is not None:
+            lost = outcome.lost and f"The task has succeeded, but its return value was not stored: {outcome.lost}"
+            value = ReturnValueLost(lost) if lost else outcome.value
+            object.__setattr__(result, "_return_value", value)  # as Django's own backends do
         return result
 
 
