@@ -93,12 +93,21 @@ class _Delivery:
             return
         if target.name == self._source.name:
             run = [_returning(message) for message in run]
-        if STATUS_RETENTION in target.attributes and self._env.version >= versions.RESUMED_WORKFLOWS:
-            run = [msgspec.structs.replace(one, resumes=one.redriven and bool(one.source)) for one in run]
+        run = [msgspec.structs.replace(one, resumes=True) if self._resumes(one, target) else one for one in run]
         parts = places_by_shard(target, (message.content.group_id for message in run))
         self._targets_left += len(parts) - 1
         for shard, places in parts.items():
             self._send_to_shard(shard, [run[place] for place in places])
+
+    def _resumes(self, message: OutboxMessage, target: QueueMetadata) -> bool:
+        """Where statuses are kept, callers and other tasks know a task by its id. It may be parked on its way back."""
+        if not message.redriven or message.copy or self._env.version < versions.RESUMED_WORKFLOWS:
+            return False
+        try:
+            origin = self._env.directory.queue(message.source) if message.source else None
+        except UnreadableValueError:
+            origin = None
+        return any(queue is not None and STATUS_RETENTION in queue.attributes for queue in (target, origin))
 
     def _send_to_shard(self, shard: ShardKey, run: list[OutboxMessage]) -> None:
         # while one target is stuck, each retry would write the same messages into the logs of all others

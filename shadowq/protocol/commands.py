@@ -147,7 +147,7 @@ class OutboxMessage(Value, frozen=True):
     copy: bool = False
     """It was made for the target, and is dropped if there is none. It counts as ``redriven``, but keeps its id."""
     resumes: bool = False
-    """It is redriven to a queue that keeps statuses, so it keeps its id. Only in an Accept, and since version 5."""
+    """Only in an Accept, since version 5: it keeps its id, since its target or its source keeps statuses."""
 
     def id_at_target(self, session: int, counter: int, place: int) -> tuple[int, int, int]:
         """Its message id in the target queue, where this operation's Accept has it at index ``place``."""

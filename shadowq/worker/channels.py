@@ -27,6 +27,7 @@ from shadowq.protocol.errors import ConfigError, ShadowQError
 from shadowq.text.text_files import read_key_bytes
 from shadowq.v1 import SERVICE
 from shadowq.v1 import tasks_pb2 as pb
+from shadowq.worker.monkey_patching import refuse_gevent
 from shadowq.worker.tokens import GrpcTokens, Key
 
 RETRY_S = 0.2
@@ -152,6 +153,7 @@ class Channels:
                 raise RuntimeError(OTHER_LOOP)
             self._all = []
         if not self._all:
+            refuse_gevent("a Client", "use BlockingClient")
             self._loop = asyncio.get_running_loop()
             managers = self._all = [Manager(index, *target) for index, target in enumerate(self._targets)]
             self.prober = Prober(

@@ -13,7 +13,7 @@ def is_patched_by_gevent() -> bool:
     return is_patched is not None and any(map(is_patched, ("socket", "select", "threading")))
 
 
-def refuse_gevent() -> None:
+def refuse_gevent(what: str = "a worker", remedy: str = "patch only in the web server") -> None:
     """Raises ConfigError in a patched process."""
     if is_patched_by_gevent():
-        raise ConfigError("gevent: a worker cannot run in a monkey-patched process: patch only in the web server")
+        raise ConfigError(f"gevent: {what} cannot run in a monkey-patched process: {remedy}")

@@ -13,7 +13,7 @@ import pydantic
 import pytest
 from pydantic import AliasPath, BaseModel, ConfigDict, Field, HttpUrl, RootModel, SecretBytes, SecretStr
 
-from shadowq import Fail, Worker
+from shadowq import ConversionWarning, Fail, Worker
 from shadowq.worker.handler import Mismatch
 from tests.workers.test_values import BERLIN, NONE, call, changed, delivered, echo_of, looks, signature_of
 
@@ -128,6 +128,12 @@ def test_a_model_arrives_whole(annotation, value):
     assert looks(arrived) == looks(value)
 
 
+def test_a_model_with_a_regional_time_zone_arrives_with_a_warning():
+    order = Order(number=7, at=datetime(2030, 1, 1, tzinfo=BERLIN))
+    with pytest.warns(ConversionWarning, match=".at arrives without its time zone"):
+        assert delivered(Order, order) == order
+
+
 @pytest.mark.parametrize(
     ("annotation", "value", "text"),
     [
@@ -138,7 +144,6 @@ def test_a_model_arrives_whole(annotation, value):
         (Order | Twin, Twin(number=7), "has the type Twin, but arrives as Order"),
         (Order, Order(number=7, extra=Decimal(1)), ".extra has the type Decimal, but arrives as str"),
         (Order, Order(number=7, extra=float("inf")), ".extra has the type float, but arrives as NoneType"),
-        (Order, Order(number=7, at=datetime(2030, 1, 1, tzinfo=BERLIN)), ".at arrives without its time zone"),
         (Order, noted(), "._note arrives with another value"),
         (Order, changed(Order(number=1), number="hunter2"), "valid integer.* at `..number`"),
         (Doubled, Doubled(cents=1), ".cents arrives with another value"),

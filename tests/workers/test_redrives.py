@@ -162,12 +162,13 @@ async def test_another_queue_runs_no_step_before_its_parents(shadowq: ShadowQ) -
 async def test_a_plain_queue_holds_steps_without_freeing_them(shadowq: ShadowQ) -> None:
     shop = Shop()
     shop.place("declined")
-    await shop.drain(shadowq, 3)
+    *_, shipped = shop.place("good")
+    await shop.drain(shadowq, 6)
     BlockingClient().create_queue("parked")
     redrive(shop.dead, "parked")
-    assert BlockingClient().counts("parked") == (3, 0, 0)
+    assert BlockingClient().counts("parked") == (6, 0, 0)
     shop.broken.clear()
     BlockingClient().create_queue("unused", RedrivePolicy={"deadLetterTargetArn": ARN + "parked", "maxReceiveCount": 1})
     redrive("parked", "shop")
     await shop.drain(shadowq, 3)
-    assert shop.ran == []
+    assert (shipped.result(), shop.ran) == (20, ["charge good", "reserve good", "ship good"])

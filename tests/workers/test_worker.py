@@ -63,7 +63,7 @@ async def test_how_tasks_end(client: Client, shadowq: ShadowQ) -> None:
         await app.drain(client)
     assert await states() == [*ended, *[("dead-lettered", 3, "received too often")] * 2, waits, dependent]
     assert (await client.status("q", "breaks")).progress == "+++"
-    wait_for(lambda: len(shadowq.messages("dead")) == 6, 30)
+    wait_for(lambda: len(shadowq.messages("dead")) == 4, 30)
 
 
 async def test_weights_middleware_and_concurrency(client: Client) -> None:
