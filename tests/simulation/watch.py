@@ -54,6 +54,7 @@ from shadow_nodes.core.delegated_commits import DelegatedCommits
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.machine.backlog.stored_content import StoredContent
 from shadow_nodes.core.machine.idempotency.session_results import with_contents
+from shadow_nodes.core.machine.tasks.ended_tasks import with_results
 from shadow_nodes.core.replica import EntryResults, Replica
 from shadowq.now import Now
 from shadowq.protocol.commands import (
@@ -448,10 +449,10 @@ class WatchedMachine(Machine):
         results = super().apply(entry, wants_results=wants_results)
         if Watch.current is not None and (Watch.current.world.plan.tasks or Watch.current.world.plan.flows):
             with suppress(DamagedError):
-                Watch.current.on_results(entry, [self._whole(Watch.current, one) for one in results])
+                Watch.current.on_results(entry, [self._as_answered(Watch.current, one) for one in results])
         return results
 
-    def _whole(self, watch: Watch, result: Result | None) -> Result | None:
+    def _as_answered(self, watch: Watch, result: Result | None) -> Result | None:
         if watch.rotted and type(result) is Batch:
             shard = self._base.table._rows.shard
             messages = [
@@ -461,7 +462,7 @@ class WatchedMachine(Machine):
                 for one in result.messages
             ]
             result = Batch(messages, result.until_ms)
-        return with_contents(result)
+        return with_results(self._base, with_contents(result))
 
     def _execute(self, session: int, counter: int, command: Command) -> Result | None:
         state = self._state
