@@ -31,7 +31,8 @@ def keep(state: State, status: Status) -> None:
         _forget_name(state, status)
         return
     if (former := index.ended.get(status.message_id)) is not None:
-        _forget(state, *former, with_name=state.version < versions.RESUMED_WORKFLOWS)
+        keeps_name = state.version >= versions.RESUMED_WORKFLOWS and former[1].name == status.name
+        _forget(state, *former, with_name=not keeps_name)
     since_ms = state.now_ms
     if status.phase is Phase.DEAD_LETTERED and status_ms and state.version >= versions.RESUMED_WORKFLOWS:
         since_ms += max(0, DEAD_LETTER_MS_MAX - status_ms)
@@ -45,8 +46,9 @@ def expire(state: State, timer: tuple[int, str]) -> None:
     """One step: it forgets one reader or the status, or it postpones the timer."""
     index, message_id = state.index, timer[1]
     since_ms, status = index.ended[message_id]
-    if state.version >= versions.RESUMED_WORKFLOWS and index.keys.get(message_id) is not None:  # it was redriven
-        _forget(state, since_ms, status, with_name=False)
+    if state.version >= versions.RESUMED_WORKFLOWS and (key := index.keys.get(message_id)) is not None:
+        # It has come back. A redriven task has its name again, but a dead letter has none.
+        _forget(state, since_ms, status, with_name=index.tasks[key].name != status.name)
     elif (reader := _first_reader(state, message_id)) is None:
         _forget(state, since_ms, status, with_name=True)
     elif state.settings.rules.status_ms and _may_run(state, reader):

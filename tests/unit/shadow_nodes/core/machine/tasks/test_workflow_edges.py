@@ -1,0 +1,48 @@
+"""The rules of version 5 where they meet late timers, each other, or a second message with the same id."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from shadowq.protocol.commands import (
+    Accept,
+    Content,
+    Delete,
+    OutboxMessage,
+    Receive,
+    Settle,
+    Submit,
+    Tick,
+    Upgrade,
+)
+from shadowq.protocol.tasks import Action, TaskOptions, TaskRules
+from tests.unit.shadow_nodes.core.machine.machine_driver import Shard, handles
+
+RETENTION_MS = 60_000
+STATUS_MS = 1_000
+
+
+def upgraded(action: Action = Action.DEAD_LETTER, **settings: Any) -> Shard:
+    rules = TaskRules(status_ms=STATUS_MS, on_failed_dependency=action)
+    shard = Shard(retention_ms=RETENTION_MS, dead_letter_queue="dlq", rules=rules, **settings)
+    shard.do(Upgrade(5))
+    return shard
+
+
+def named(name: str, *after: str, **options: Any) -> Content:
+    return Content(name, task=TaskOptions(name=name, after=after, **options))
+
+
+def test_a_dead_letter_that_returns_to_its_own_queue_leaves_no_name_behind() -> None:
+    for is_late in False, True:  # it ends before or after the first status does
+        shard = upgraded()
+        shard.do(Submit([named("child", "missing")]))
+        (left,) = shard.machine.outbox(0, 1)
+        shard.do(Settle(left.number))
+        shard.now += is_late * (14 * 86_400_000 - STATUS_MS)
+        shard.do(Accept("here/0", [OutboxMessage(1, left.message_id, left.content, shard.now, "here", "here")]))
+        shard.now += is_late * STATUS_MS
+        shard.do(Delete(handles(shard.do(Receive(1)))))
+        shard.now += STATUS_MS
+        shard.do(Tick())
+        assert shard.machine._state.index.is_empty
