@@ -11,7 +11,7 @@ from __future__ import annotations
 from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.machine.backlog.message import FRESH, Message
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.tasks import dependencies, priority_lanes
+from shadow_nodes.core.machine.tasks import dependencies, priority_lanes, retention
 from shadow_nodes.core.machine.tasks.task_index import Task
 from shadowq.protocol import versions
 from shadowq.protocol.commands import Content
@@ -35,7 +35,8 @@ def holder_of_unique_key(state: State, content: Content) -> tuple[int, tuple[int
     key, holder_id, until_ms = found
     if not until_ms:  # timers.py may be late to end a task that can no longer run
         holder = state.index.tasks[key]
-        until_ms = holder.since_ms + state.settings.retention_ms
+        since_ms = state.now_ms if retention.is_spared(state, holder) else holder.since_ms
+        until_ms = since_ms + state.settings.retention_ms
         if holder.expires_ms:
             until_ms = min(until_ms, max(holder.expires_ms, holder.delivery.until_ms))
     return (key, holder_id) if until_ms > state.now_ms else None

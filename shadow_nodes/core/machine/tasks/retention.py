@@ -20,12 +20,17 @@ def is_over(state: State, task: Task) -> bool:
     return task.since_ms + state.settings.retention_ms <= state.now_ms
 
 
+def is_spared(state: State, task: Task) -> bool:
+    """Whether the end of its period would not end it now."""
+    return _has_new_rules(state, task) and (_is_running(state, task) or _waits_for_live_task(state, task))
+
+
 def expire(state: State, task: Task) -> None:
     """Its period is over. Afterwards the task has ended, or its period is not over any more."""
     is_task = _has_new_rules(state, task)
-    if is_task and task.phase is Phase.IN_FLIGHT and task.delivery.until_ms > state.now_ms:
+    if is_task and _is_running(state, task):
         _begin_at(state, task, task.delivery.until_ms - state.settings.retention_ms)
-    elif is_task and any(_may_succeed(state, key) for key in task.waits_for):
+    elif is_task and _waits_for_live_task(state, task):
         _begin_at(state, task, state.now_ms)
     elif task.phase is Phase.BLOCKED and state.version >= versions.TASK_FAILURES:
         drops = state.settings.rules.on_failed_dependency is Action.DROP
@@ -58,7 +63,15 @@ def _has_new_rules(state: State, task: Task) -> bool:
     return is_task and state.version >= versions.TASK_RETENTION and not task.is_withheld(state.now_ms)
 
 
-def _may_succeed(state: State, key: int) -> bool:
+def _is_running(state: State, task: Task) -> bool:
+    return task.phase is Phase.IN_FLIGHT and task.delivery.until_ms > state.now_ms
+
+
+def _waits_for_live_task(state: State, task: Task) -> bool:
+    return any(_may_release(state, key) for key in task.waits_for)
+
+
+def _may_release(state: State, key: int) -> bool:
     return state.index.tasks.get(key) is not None or state.index.releases.get((False, key)) is not None
 
 

@@ -4,18 +4,20 @@ from __future__ import annotations
 
 from typing import Any
 
+from shadow_nodes.core.machine.tasks.timers import OUTBOX_FULL_MESSAGES
 from shadowq.protocol.commands import (
     Accept,
     Content,
     Delete,
     OutboxMessage,
     Receive,
+    Send,
     Settle,
     Submit,
     Tick,
     Upgrade,
 )
-from shadowq.protocol.tasks import Action, TaskOptions, TaskRules
+from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX, Action, Subscriber, TaskOptions, TaskRules
 from tests.unit.shadow_nodes.core.machine.machine_driver import Shard, handles
 
 RETENTION_MS = 60_000
@@ -46,3 +48,13 @@ def test_a_dead_letter_that_returns_to_its_own_queue_leaves_no_name_behind() -> 
         shard.now += STATUS_MS
         shard.do(Tick())
         assert shard.machine._state.index.is_empty
+
+
+def test_a_running_task_keeps_its_key_while_a_full_outbox_holds_up_expiry() -> None:
+    shard = upgraded(subscribers=(Subscriber("slow"),))
+    run = Submit([named("run", unique_key=f"{EXCLUSIVE_KEY_PREFIX}run")])
+    first = shard.do(run)
+    shard.do(Receive(1, 2 * RETENTION_MS))
+    shard.do(Send([Content("copied")] * OUTBOX_FULL_MESSAGES))
+    shard.now += RETENTION_MS
+    assert shard.do(run) == first
