@@ -72,7 +72,10 @@ def _waits_for_live_task(state: State, task: Task) -> bool:
 
 
 def _may_release(state: State, key: int) -> bool:
-    return state.index.tasks.get(key) is not None or state.index.releases.get((False, key)) is not None
+    index = state.index
+    if index.tasks.get(key) is not None or index.releases.get((False, key)) is not None:
+        return True
+    return state.settings.rules.on_failed_dependency is Action.RUN and index.releases.get((True, key)) is not None
 
 
 def _begin_at(state: State, task: Task, since_ms: int) -> None:

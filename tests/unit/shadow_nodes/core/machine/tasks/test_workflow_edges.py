@@ -18,7 +18,7 @@ from shadowq.protocol.commands import (
     Upgrade,
 )
 from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX, Action, Subscriber, TaskOptions, TaskRules
-from tests.unit.shadow_nodes.core.machine.machine_driver import Shard, handles
+from tests.unit.shadow_nodes.core.machine.machine_driver import Shard, bodies, handles
 
 RETENTION_MS = 60_000
 STATUS_MS = 1_000
@@ -58,3 +58,11 @@ def test_a_running_task_keeps_its_key_while_a_full_outbox_holds_up_expiry() -> N
     shard.do(Send([Content("copied")] * OUTBOX_FULL_MESSAGES))
     shard.now += RETENTION_MS
     assert shard.do(run) == first
+
+
+def test_a_task_that_runs_after_any_end_does_not_expire_with_its_dependency() -> None:
+    shard = upgraded(Action.RUN)
+    shard.do(Submit([named("work"), named("clean up", "work")]))
+    shard.now += RETENTION_MS
+    shard.do(Tick())
+    assert bodies(shard.do(Receive(2))) == ["clean up"]
