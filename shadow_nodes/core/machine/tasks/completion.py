@@ -72,5 +72,5 @@ def _tell_others(state: State, task: Task, status: Status) -> None:
     if index.dependents.count and not bridge_loans.has_left(status):
         failure = "" if releases_dependents(status) else f"dependency {task.name or task.id}: {status.phase.text}"
         for key in filter(index.has_dependents, index.keys_awaiting(task)):
-            index.releases.put((bool(failure), key), failure)
+            index.releases.put((bool(failure), key), failure if key >= 0 else f"{task.id} {failure}")
     ended_tasks.keep(state, status)

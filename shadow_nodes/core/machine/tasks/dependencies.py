@@ -75,6 +75,10 @@ def release_one(state: State) -> None:
     index.dependents.pop(edge)
     task = index.tasks[edge[1]]
     task.waits_for = tuple(other for other in task.waits_for if other != key)
+    if key < 0:  # only now is it known which task the placeholder stood for
+        message_id, _, failure = failure.partition(" ")
+        if index.ended.get(message_id) is not None:
+            index.readers.put((message_id, task.id), True)
     _go_on(state, task, failure)
 
 

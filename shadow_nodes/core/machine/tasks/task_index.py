@@ -131,7 +131,9 @@ class TaskIndex:
         self.dependents = self._tree(Page[tuple[int, int], bool])
         """(key of a task, key of one that waits for it)"""
         self.releases = self._tree(Page[tuple[bool, int], str])
-        """By (whether it has failed, key), the ended tasks that others still wait for: how each has failed."""
+        """By (whether it has failed, key), the ended tasks that others still wait for: how each has failed.
+
+        Under a placeholder, the id of the task and a space come first."""
         self.progress = self._tree(Page[int, str], items_max=TEXTS_PER_PAGE_MAX)
         self.ended = self._tree(Page[str, tuple[int, Status]], items_max=TEXTS_PER_PAGE_MAX)
         """(when its status retention began, how it has ended) by message id."""

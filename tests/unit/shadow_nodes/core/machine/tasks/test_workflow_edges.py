@@ -9,6 +9,7 @@ from shadowq.protocol.commands import (
     Accept,
     Content,
     Delete,
+    Describe,
     OutboxMessage,
     Receive,
     Send,
@@ -66,3 +67,15 @@ def test_a_task_that_runs_after_any_end_does_not_expire_with_its_dependency() ->
     shard.now += RETENTION_MS
     shard.do(Tick())
     assert bodies(shard.do(Receive(2))) == ["clean up"]
+
+
+def test_a_result_is_kept_for_a_redriven_task_that_came_before_its_dependency_was_known() -> None:
+    shard = upgraded()
+    child = named("child", "parent", unmet_unix_ms=shard.now)
+    shard.do(Accept("dlq/0", [OutboxMessage(1, (1, 1, 0), child, 0, "here", "here", redriven=True, resumes=True)]))
+    shard.do(Submit([named("parent")]))
+    shard.do(Delete(handles(shard.do(Receive(1))), ("result",)))
+    shard.now += 2 * STATUS_MS
+    (status,) = shard.do(Describe([("parent", "")])).found
+    assert status is not None
+    assert status.result == "result"
