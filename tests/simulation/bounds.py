@@ -26,8 +26,8 @@ from shadow_nodes.core.machine.backlog import memory_window, paged_queue
 from shadow_nodes.core.machine.checkpoints import btree
 from shadow_nodes.core.machine.commands import receiving
 from shadow_nodes.core.machine.idempotency import session_results
+from shadow_nodes.core.machine.tasks import ended_tasks, retention, worker_reports
 from shadow_nodes.core.machine.tasks import timers as task_timers
-from shadow_nodes.core.machine.tasks import worker_reports
 from shadow_nodes.storage import log_store
 from shadow_nodes.storage.database import packs, sqlite, transaction
 from shadow_nodes.storage.log import segments
@@ -64,6 +64,9 @@ PLACES: dict[str, list[tuple[Any, str]]] = {
     "task_work": [(task_timers, "WORK_PER_ENTRY")],
     "task_work_per_batch": [(task_timers, "WORK_PER_BATCH")],
     "outbox_full": [(task_timers, "OUTBOX_FULL_MESSAGES"), (worker_reports, "OUTBOX_FULL_MESSAGES")],
+    "inline_result": [(ended_tasks, "INLINE_RESULT_CHARACTERS_MAX")],
+    "recheck_ms": [(ended_tasks, "RECHECK_MS")],
+    "long_retry_ms": [(retention, "VISIBILITY_TIMEOUT_MAX_MS")],
     "learner_timeout_ms": [(repair, "LEARNER_TIMEOUT_MS")],
     "commit_notice_ms": [(commit_notices, "COMMIT_NOTICE_MS")],
     "set_logged_ms": [(membership_changes, "SET_LOGGED_TIMEOUT_MS")],

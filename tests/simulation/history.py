@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import msgspec
 
+from shadowq.protocol.tasks import Status
+
 MessageId = tuple[int, int, int]
 
 
@@ -147,6 +149,8 @@ class History(msgspec.Struct):
     """The bodies of the messages that a full shard has made dead letters."""
     evictions: dict[tuple[int, int], list[MessageId]] = {}
     """Their ids, by the (session, counter) of the send that needed the room."""
+    statuses: dict[tuple[int, int], list[Status | None]] = {}
+    """What clients were told, by the (session, counter) of the operation that asked."""
     sharded: bool = False
     takeovers: list[Takeover] = []
     faults: list[Disturbance] = []

@@ -20,12 +20,16 @@ from tests.simulation import swarm
 from tests.simulation.flows.queues import ACTS, HOARDS_US, FlowPlan, draw_flow_queues, draw_flows, policy
 from tests.simulation.outages import schedule
 from tests.simulation.tasks.queues import (
+    SCHEDULE,
     TASK_SIZES,
     TaskPlan,
     draw_bounds,
     draw_queues,
     draw_tasks,
     draw_weights,
+    draw_workflow_bounds,
+    draw_workflow_queues,
+    draw_workflow_tasks,
     for_shards,
 )
 
@@ -181,6 +185,8 @@ class Plan(msgspec.Struct):
     """At which the cluster works in the beginning. If it is not the newest, an operator finishes the upgrade."""
     asynchronous: bool = False
     tasks: TaskPlan | None = None
+    workflows: bool = False
+    """The tasks meet the rules of version 5: redrives, short retention periods, and results that are kept apart."""
     shards: bool = False
     bundles: bool = False
     files: bool = False
@@ -198,6 +204,8 @@ class Plan(msgspec.Struct):
 
 def make_plan(seed: int, profile: str = "all") -> Plan:
     plan = _plan(seed, profile)
+    if profile == "tasks" and seed % 4 in {0, 3}:  # this leaves out the older seeds of seeds.txt
+        plan = _with_workflows(plan, Random(f"workflows {seed}"))
     if plan.promises_success:
         plan.visible_ms_min = _receive_ms(plan)
     stored = Random(f"stored {seed} {profile}")
@@ -576,6 +584,21 @@ def _with_tasks(plan: Plan, random: Random, tasks: TaskPlan) -> Plan:
         load_us=TASKS_LOAD_US,
         timeouts_us=(3 * SECOND,),
     )
+
+
+def _with_workflows(plan: Plan, random: Random) -> Plan:
+    """Clients send less, so that more redriven tasks get their turn."""
+    tasks = draw_workflow_tasks(random)
+    queues = draw_workflow_queues(random, tasks, plan.queues[-1]["factor"])
+    weights = draw_weights(random, tasks) | {"send": random.randint(2, 4), "delete": 9, "describe": 3}
+    if SCHEDULE in queues[-1]["attributes"]:  # a run that is purged looks like one that was left out
+        weights["purge"] = 0
+    bounds = plan.bounds | draw_workflow_bounds(random)
+    plan = msgspec.structs.replace(plan, workflows=True, tasks=tasks, queues=queues, weights=weights, bounds=bounds)
+    if random.random() < 0.15:
+        finish = Fault(random.randrange(plan.load_us), "finish_upgrade", 0, random.getrandbits(32))
+        plan.version, plan.faults = 4, sorted([*plan.faults, finish], key=_order)
+    return plan
 
 
 def _with_mixed_tasks(plan: Plan, random: Random) -> Plan:

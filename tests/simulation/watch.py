@@ -93,7 +93,7 @@ from shadowq.protocol.node_messages import (
 from shadowq.protocol.versions import OLDEST
 from tests.simulation.late_appends import unwitnessed_pauses
 from tests.simulation.shards import sizes
-from tests.simulation.tasks.verdict import Applied
+from tests.simulation.tasks.evidence import Applied
 
 if TYPE_CHECKING:
     from tests.simulation.node_process import NodeProcess

@@ -51,6 +51,7 @@ from tests.simulation.refusals import Refusals
 from tests.simulation.shards.clients import ShardsClient, ShardsDrainer, ShardsTaskClient
 from tests.simulation.shards.layouts import Layouts
 from tests.simulation.tasks.clients import Closer, TaskClient
+from tests.simulation.tasks.redrives import Redriver
 from tests.simulation.tasks.verdict import check_tasks
 from tests.simulation.verdicts import Verdicts
 from tests.simulation.watch import Watch, watching
@@ -128,6 +129,7 @@ class World(Chance):
         self.etcd_factor = 1.0
         self.etcd_loss = 0.0
         self._closer = None if plan.tasks is None else Closer(self, plan.tasks)
+        self._reached: dict[str, int] = {}
         self._flows = None if plan.flows is None else Flows(self, plan.flows)
         self.history.may_fall_short |= plan.flows is not None
         self._layouts = Layouts(self) if plan.shards else None
@@ -251,6 +253,8 @@ class World(Chance):
             kind(self, f"c{number}").start()
         if self._flows is not None:
             self._flows.operator.start()
+        if tasks is not None and "redrives" in tasks.features:
+            Redriver(self, tasks).start()
 
     def _drain(self) -> None:
         faults_ended_us = self.loop.now_us
@@ -347,6 +351,7 @@ class World(Chance):
         faults |= self.owners.happened
         faults |= {"etcd_elections": self.members.elections} if self.members else {}
         faults |= self._flows.happened if self._flows else {}
+        faults |= self._reached
         faults |= self.losses.happened if self.losses else {}
         return Report(
             self.plan.seed,
@@ -373,7 +378,9 @@ class World(Chance):
             return check_all(self.history)
         queues = self.metadata()
         logs = {one.queue: list(map(self.watch.log_of, queues[one.queue].shard_keys)) for one in self.history.queues}
-        return check_tasks(self.history, logs, "task_work" not in self.plan.bounds, self._closer.calm_us)
+        findings, reached = check_tasks(self.history, logs, self.plan, self._closer.calm_us)
+        self._reached = reached if self.plan.workflows else {}
+        return findings
 
     def _wrongly_refused(self, op: Op) -> bool:
         """Only a queue that is created now or anew may be missing, and only sends may lack room."""

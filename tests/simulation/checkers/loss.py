@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
+
 from tests.simulation.checkers.common import acknowledged, cleared, deletes_by_key, end_us, receipts
-from tests.simulation.history import History
+from tests.simulation.history import History, MessageId
 
 
 def check_lost(history: History) -> list[tuple[str, str]]:
@@ -63,8 +65,11 @@ def check_unexpected(history: History) -> list[tuple[str, str]]:
     return found
 
 
-def check_resurrected(history: History) -> list[tuple[str, str]]:
-    """A receive that begins after an acknowledged delete or purge does not return the message."""
+def check_resurrected(history: History, redriven: Container[MessageId] = ()) -> list[tuple[str, str]]:
+    """A receive that begins after an acknowledged delete or purge does not return the message.
+
+    ``redriven``: these may have been in another queue during a purge, and have come back with their ids.
+    """
     deleted: dict[tuple[str, int], int] = {}
     for handle, items in deletes_by_key(history).items():
         ends = [end_us(op) for op, _, done in items if done]
@@ -75,7 +80,7 @@ def check_resurrected(history: History) -> list[tuple[str, str]]:
     for op, got in receipts(history):
         if deleted.get((op.queue, got.key), op.invoked_us) < op.invoked_us:
             found.append(("resurrected", f"{got.body} (key {got.key}) came in op {op.number} after its delete"))
-        send = acked.get((op.queue, got.message_id))
+        send = None if got.message_id in redriven else acked.get((op.queue, got.message_id))
         for purge in history.of("purge", op.queue):
             purged = purge.status == "ok" and send is not None and end_us(send) < purge.invoked_us
             if purged and end_us(purge) < op.invoked_us:

@@ -33,6 +33,22 @@ RESTORES_MAX = 2
 REDRIVE_STEPS_MAX = 8
 
 
+def browse(world: World, queue: QueueMetadata, count: Callable[[], int], *, contents: bool) -> list[Received]:
+    """Any replica answers, so what it shows may be over."""
+    node = world.random.choice(world.node_list)
+    replica = node.core.replicas.get(queue.home) if node.alive and not node.paused else None
+    if replica is None or replica.installing or replica.quarantined:
+        return []
+    try:
+        page = replica.machine.page(Browse(0, Cursor(), Filter(), count(), contents), replica.shard_ms(node.now()))
+    except DamagedError as error:  # as in NodeDriver.query: the node answers 503
+        node.core.repairs.met(error)
+        return []
+    finally:
+        node.core._pending.touch(replica)  # its cache of pages has changed
+    return [one.message for one in page.found]
+
+
 class Operator(Client):
     def __init__(self, world: World, flows: FlowPlan) -> None:
         super().__init__(world, "operator")
@@ -133,21 +149,12 @@ class Operator(Client):
     # --- repair ----------------------------------------------------------------------------------------------------
 
     def _browse(self, queue: QueueMetadata, messages_max: int, *, contents: bool) -> list[Received]:
-        """Any replica answers, so what it shows may be over."""
-        node = self.random.choice(self.world.node_list)
-        replica = node.core.replicas.get(queue.home) if node.alive and not node.paused else None
-        if replica is None or replica.installing or replica.quarantined:
-            return []
-        count = messages_max if self._flows.large else self.random.choice((1, 5, messages_max))
-        try:
-            page = replica.machine.page(Browse(0, Cursor(), Filter(), count, contents), replica.shard_ms(node.now()))
-        except DamagedError as error:  # as in NodeDriver.query: the node answers 503
-            node.core.repairs.met(error)
-            return []
-        finally:
-            node.core._pending.touch(replica)  # its cache of pages has changed
-        self.found |= {(queue.home, one.message.key): one.message.message_id for one in page.found}
-        return [one.message for one in page.found]
+        def count() -> int:
+            return messages_max if self._flows.large else self.random.choice((1, 5, messages_max))
+
+        found = browse(self.world, queue, count, contents=contents)
+        self.found |= {(queue.home, one.key): one.message_id for one in found}
+        return found
 
     def _repair(self, queues: dict[str, QueueMetadata], act: Act) -> None:
         source, target = self._two(queues)

@@ -30,7 +30,7 @@ from shadowq.protocol.ids import NOTICE_COUNTER
 from tests.simulation.checkers.common import acknowledged
 from tests.simulation.flows.restorer import Origin
 from tests.simulation.history import History, MessageId
-from tests.simulation.tasks.verdict import Applied
+from tests.simulation.tasks.evidence import Applied
 
 
 @dataclass

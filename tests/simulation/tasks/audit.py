@@ -6,7 +6,7 @@ queue takes either twice, a receive shows a message that the ledger does not hav
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from itertools import zip_longest
 from math import inf
 
@@ -15,10 +15,19 @@ import msgspec
 from shadowq.protocol import commands
 from shadowq.protocol.commands import Batch, Content, Entry, Items, Received, Refusal, Refused, Result, Sent, Statuses
 from shadowq.protocol.ids import message_id
-from shadowq.protocol.tasks import NO_OPTIONS, PRIORITY_NORMAL, Course, TaskOptions
-from tests.simulation.history import MessageId
-from tests.simulation.tasks import promises
-from tests.simulation.tasks.ledger import RATE_SLACK_MS, Ledger, Message
+from shadowq.protocol.tasks import (
+    EXCLUSIVE_KEY_PREFIX,
+    NO_OPTIONS,
+    PRIORITY_NORMAL,
+    Course,
+    Status,
+    TaskOptions,
+    WorkReport,
+)
+from tests.simulation.history import History, MessageId
+from tests.simulation.tasks import promises, resumption
+from tests.simulation.tasks.evidence import Evidence, Move
+from tests.simulation.tasks.ledger import RATE_SLACK_MS, Dependency, Ledger, Message
 from tests.simulation.tasks.queues import BACKOFF_MS_MAX, SCHEDULE_EVERY_MS
 
 OperationId = tuple[int, int]
@@ -30,9 +39,15 @@ def attributes_of(content: Content) -> dict[str, str]:
 
 
 class Audit:
-    def __init__(self, ledger: Ledger, evictions: Mapping[OperationId, list[MessageId]]) -> None:
+    """``evidence``: None in runs without redrives and exclusive keys."""
+
+    def __init__(self, ledger: Ledger, history: History, evidence: Evidence | None) -> None:
         self.ledger = ledger
-        self._evictions = evictions
+        self._history = history
+        self._evidence = evidence
+        self._accepted: set[tuple[str, int]] = set()
+        self._purges = False
+        """Whether the entry has a purge."""
         self.schedules: dict[str, int] = {}
         """The Unix time through which each schedule has run."""
         self._seen: set[OperationId] = set()
@@ -45,6 +60,7 @@ class Audit:
 
     def enter(self, entry: Entry, results: Sequence[Result | None]) -> None:
         self._pass_time(entry)
+        self._purges = any(isinstance(operation.command, commands.Purge) for operation in entry.operations)
         for operation, result in zip(entry.operations, results, strict=True):
             name = entry.sessions[operation.session].id, operation.counter
             if name not in self._seen and not isinstance(result, Refused):
@@ -52,16 +68,27 @@ class Audit:
                 self._note_backlogs()
                 self._operation(name, operation.command, result)
 
+    def dead_lettered(self, identity: str) -> None:
+        """The dead-letter queue has got this message, so one of the entries so far has ended it."""
+        ledger = self.ledger
+        if (message := ledger.messages.get(identity)) is None:
+            ledger.report("unexpected", f"{identity} is a dead letter, and should not exist")
+        elif "dead-lettered" in (ends := ledger.possible_ends(message)):
+            ledger.reached["a task is a dead letter after its retention period"] += ledger.may_be_over(message)
+            ledger.end(message, ends & {"dead-lettered", "purged"})
+        else:
+            ledger.report("dead letters", f"{message} is one, but should be {sorted(ends) or 'in its queue'}")
+
     def _operation(self, name: OperationId, command: commands.Command, result: Result | None) -> None:  # noqa: PLR0912
         refusals = result.outcomes if isinstance(result, Items) else []
         match command, result:
             case commands.Send(), _:
                 self._send(name, command.messages, result)
-                self._evict(self._evictions.get(name, []))
+                self._evict(self._history.evictions.get(name, []))
             case commands.Recur(), _:
                 self._recur(name, command)
             case commands.Accept(), _:
-                self._accept(command)
+                self._accept(name, command)
             case commands.Receive(), Batch() as batch:
                 self._receive(command, batch)
             case commands.Delete(), _:
@@ -73,14 +100,30 @@ class Audit:
             case commands.Cancel(), _:
                 self._cancel(command, refusals)
             case commands.Describe(), Statuses(found):
-                for reference, status in zip(command.references, found, strict=True):
-                    promises.check_status(self.ledger, self.ledger.look_up(*reference), status)
+                self._describe(name, command, found)
+            case commands.Redrive(), commands.Redriven(count):
+                self._move(count, command.began_unix_ms)
+            case commands.Repair(), _:
+                self._move(refusals.count(None), 0)
             case commands.Purge(), _:
                 self._purge()
             case commands.Configure(), _:
                 self._configure(command)
             case commands.Upgrade(version), _:
+                for message in self.ledger.live if self.ledger.version < 5 else ():
+                    message.expires_as_before = self.ledger.may_be_over(message)
                 self.ledger.version = max(self.ledger.version, version)
+
+    def _describe(self, name: OperationId, command: commands.Describe, found: list[Status | None]) -> None:
+        """A result that is kept apart is read when the answer leaves the node. By then its task may be forgotten."""
+        ledger, told = self.ledger, self._history.statuses.get(name, found)
+        for reference, status, answer in zip(command.references, found, told, strict=True):
+            message = ledger.look_up(*reference)
+            is_read_later = message and len(message.result) > ledger.bounds["inline_result"] and not command.brief
+            if not (is_read_later and status is None and self._purges):
+                promises.check_status(ledger, message, status, brief=command.brief)
+            if (answer and answer.result_apart) or (answer != status and not (is_read_later and answer is None)):
+                ledger.report("results", f"a client was told {answer}, not {status}")
 
     # --- time and settings -----------------------------------------------------------------------------------------
 
@@ -91,20 +134,26 @@ class Audit:
             if message.group and not ledger.possible_ends(message):
                 ledger.group_busy_ms[message.group] += min(entry.now_ms, message.in_flight_until_ms) - ledger.now_ms
         if entry.unix_offset_ms != ledger.unix_offset_ms:  # a deadline may go by the clocks before or after
-            for message in ledger.live.values():
+            for message in ledger.live:
                 if message.options.expires_unix_ms:
                     times_ms = (*message.deadline_ms, message.options.expires_unix_ms - entry.unix_offset_ms)
                     message.deadline_ms = min(times_ms), max(times_ms)
         self._note_backlogs()
         self._latest_unix_ms = entry.now_ms + max(entry.unix_offset_ms, ledger.unix_offset_ms)
         ledger.seq, ledger.now_ms, ledger.unix_offset_ms = entry.seq, entry.now_ms, entry.unix_offset_ms
+        ledger.unix_offsets_ms.add(entry.unix_offset_ms)
+        for message in ledger.live:
+            if ledger.version > 4:
+                ledger.prolong(message)
+            if self._evidence and not ledger.possible_ends(message):
+                message.alive_ms = entry.now_ms
         ledger.recent = [one for one in ledger.recent if one[0] > entry.now_ms - 1_000 - RATE_SLACK_MS]
 
     def _note_backlogs(self) -> None:
         """A tenant whose backlog may be gone may be quiet again."""
         ledger = self.ledger
         idle = {group for group, busy_ms in ledger.group_busy_ms.items() if busy_ms}
-        for one in ledger.live.values():
+        for one in ledger.live:
             if one.group in idle and not ledger.possible_ends(one):
                 fresh = not (one.receives or one.dependencies) and one.due_ms == one.sent_ms
                 if fresh or one.in_flight_until_ms > ledger.now_ms:
@@ -121,11 +170,12 @@ class Audit:
         if (old.queue_limits, old.group_limits) != (new.queue_limits, new.group_limits):
             ledger.limits_changed_seq, ledger.limits_changed_ms = ledger.seq, ledger.now_ms
             ledger.indexed_seq = ledger.seq + len(ledger.live)
-        for message in ledger.messages.values():
+        for message in ledger.courses:
             if (old.backoff_ms, old.backoff_max_ms) != (new.backoff_ms, new.backoff_max_ms):
                 message.backoff_ms = 0, BACKOFF_MS_MAX
             if old.status_ms != new.status_ms:
                 message.known_from_seq = inf
+                message.may_be_task = not message.dead_letter
         ledger.settings = settings
         unix_ms = ledger.now_ms + ledger.unix_offset_ms
         self.schedules = {one: self.schedules.get(one, unix_ms) for one in settings.schedules}
@@ -138,7 +188,10 @@ class Audit:
         if options.delay_until_unix_ms:
             begins_ms = max(now_ms, options.delay_until_unix_ms - ledger.unix_offset_ms)
         advantage_ms = (options.priority - PRIORITY_NORMAL) * ledger.settings.rules.advantage_ms
-        message = Message(identity, content, options, now_ms, begins_ms + delay_ms, begins_ms, advantage_ms)
+        message = Message(
+            identity, content, options, now_ms, begins_ms + delay_ms, (begins_ms, begins_ms), advantage_ms
+        )
+        message.version, message.alive_ms = ledger.version, now_ms
         if options.expires_unix_ms:
             deadline_ms = options.expires_unix_ms - ledger.unix_offset_ms
             message.deadline_ms = deadline_ms, deadline_ms
@@ -146,7 +199,16 @@ class Audit:
 
     def _add(self, message: Message) -> None:
         ledger = self.ledger
-        ledger.messages[message.id] = ledger.live[message.id] = message
+        message.former = ledger.messages.get(message.id)
+        ledger.messages[message.id], ledger.live[message] = message, None
+        ledger.courses.append(message)
+        has_id = message.options is not NO_OPTIONS or ledger.settings.rules.status_ms > 0
+        message.is_task = message.may_be_task = has_id and not message.dead_letter
+        for reference in message.references:
+            for reader, dependency in ledger.awaited.get((message.group, reference), ()):
+                assert dependency.followers is not None
+                dependency.followers.append(message)
+                ledger.add_reader(message, reader, is_certain=False)
         if message.options is NO_OPTIONS and not ledger.settings.rules.status_ms:
             self._had_plain = True
         elif ledger.settings.fifo and self._had_plain:  # it first works through its backlog, in every entry some
@@ -165,7 +227,16 @@ class Audit:
             outcome = result.messages[index] if isinstance(result, Sent) else (0, (*name, index))
             assert not isinstance(outcome, Refusal), outcome
             answer = message_id(*outcome[1])
-            if not ledger.settings.fifo and answer not in self._possible_ids(message):
+            if (
+                result is None
+                and message.options.unique_key
+                and self._evidence
+                and answer not in self._evidence.appeared
+            ):
+                holder = self._unique.get((message.group, message.options.unique_key))
+                answer = holder.id if holder else "nothing"
+                ledger.reached["a schedule's run is left out"] += 1
+            if self._goes_by_key(message, answer) and answer not in self._possible_ids(message):
                 ledger.report("unique", f"{message} got the id of {ledger.messages.get(answer, 'a new message')}")
             if answer == message.id:
                 ledger.published.append(message)
@@ -175,19 +246,40 @@ class Audit:
         for message in added:
             message.dependencies = [self._dependency(message, reference) for reference in message.options.after]
 
+    def _goes_by_key(self, message: Message, answer: str) -> bool:
+        """A FIFO queue looks at the deduplication id first. It knows no key of a task behind plain messages."""
+        ledger = self.ledger
+        if not ledger.settings.fifo:
+            return True
+        holder = self._unique.get((message.group, message.options.unique_key))
+        if (
+            ledger.version < 5
+            or not message.options.unique_key
+            or (holder and ledger.seq < holder.known_from_seq < inf)
+        ):
+            return False
+        same = (one for one in ledger.published if one.content.deduplication_id == message.content.deduplication_id)
+        return all(one.id != answer for one in same)
+
     def _possible_ids(self, message: Message) -> set[str]:
         ledger, unique_ms = self.ledger, self.ledger.settings.rules.unique_ms
         holder = self._unique.get((message.group, message.options.unique_key))
+        if holder and holder.version > 4 and message.options.unique_key.startswith(EXCLUSIVE_KEY_PREFIX):
+            is_late = 0 < unique_ms <= ledger.now_ms - holder.sent_ms or ledger.settings.fifo
+            ledger.reached["only an exclusive key keeps a task out"] += is_late and not ledger.possible_ends(holder)
+            unique_ms = 0
         if holder is None or (holder.sent_ms + unique_ms <= ledger.now_ms if unique_ms else holder.ends):
             return {message.id}
         return {holder.id, message.id} if not unique_ms and ledger.possible_ends(holder) else {holder.id}
 
-    def _dependency(self, message: Message, reference: str) -> tuple[Message | None, bool]:
+    def _dependency(self, message: Message, reference: str) -> Dependency:
         ledger = self.ledger
         other = ledger.look_up(reference, message.group)
         if other is None or other.group != message.group:
-            return None, True
-        return other, not ledger.must_know(other) or message.known_from_seq > ledger.seq
+            return Dependency(None, may_fail=True)
+        is_known = ledger.must_know(other) and message.known_from_seq <= ledger.seq
+        ledger.add_reader(other, message, is_certain=is_known)
+        return Dependency(other, may_fail=not is_known, is_direct=is_known)
 
     def _recur(self, name: OperationId, command: commands.Recur) -> None:
         ledger, after_ms = self.ledger, command.after_unix_ms
@@ -203,16 +295,55 @@ class Audit:
             ledger.report("schedules", f"the runs {runs_ms} came early")
         self._send(name, command.messages, None)
 
-    def _accept(self, command: commands.Accept) -> None:
-        for one in command.messages:
+    def _accept(self, name: OperationId, command: commands.Accept) -> None:
+        ledger, redriven = self.ledger, []
+        for place, one in enumerate(command.messages):
             identity, content = message_id(*one.message_id), one.content
-            if identity in self.ledger.messages:
+            # only a redrive lets a message come twice
+            if (command.source, one.number) in self._accepted or (identity in ledger.messages and not self._evidence):
                 continue
+            self._accepted.add((command.source, one.number))
             if one.copy:
-                self._add(self._make(identity, content, content.task or NO_OPTIONS, content.delay_ms or 0))
+                message = self._make(identity, content, content.task or NO_OPTIONS, content.delay_ms or 0)
+            elif one.redriven:
+                message = self._redriven(identity if one.resumes else message_id(*name, place), one)
+                redriven.append(message)
             else:
-                self._add(self._make(identity, content, NO_OPTIONS, 0))
-                self.ledger.messages[identity].dead_letter = True
+                message = self._make(identity, content, NO_OPTIONS, 0)
+                message.dead_letter = True
+            self._add(message)
+        for place, message in enumerate(redriven if ledger.settings.rules.status_ms else ()):
+            resumption.link(ledger, message, redriven[place + 1 :])
+
+    def _redriven(self, identity: str, arrival: commands.OutboxMessage) -> Message:
+        """It keeps what it has asked for, except for times and its unique key."""
+        ledger, former = self.ledger, self.ledger.messages[message_id(*arrival.message_id)]
+        assert self._evidence is not None
+        if (move := self._evidence.moves.get(arrival.number)) is None:
+            ledger.report("unexpected", f"{former} has come back without a redrive")
+        else:
+            resumption.check_arrival(ledger, former, arrival, move)
+        ledger.reached["a task is redriven again" if former.former else "a task is redriven"] += 1
+        options, brought = former.options, arrival.content.task
+        if brought is not None:
+            options = TaskOptions(options.priority, name=options.name, reply_to=options.reply_to)
+            options = msgspec.structs.replace(options, after=brought.after, unmet_unix_ms=brought.unmet_unix_ms)
+        return self._make(identity, arrival.content, options, 0)
+
+    def _move(self, count: int, began_unix_ms: int) -> None:
+        """So many dead letters leave for their queue."""
+        ledger, evidence = self.ledger, self._evidence
+        assert evidence is not None
+        numbers = sorted(evidence.redriven.keys() - evidence.moves.keys())[:count]
+        if len(numbers) < count:
+            ledger.report("lost", f"of {count} redriven messages, {len(numbers)} have arrived")
+        for number in numbers:
+            evidence.moves[number] = Move(ledger.version, ledger.now_ms + ledger.unix_offset_ms, began_unix_ms)
+            ledger.is_redriven, message = True, ledger.messages[message_id(*evidence.redriven[number])]
+            if message.ends or message.in_flight_until_ms > ledger.now_ms:
+                ledger.report("redrives", f"{message} was moved while it was in flight, or after its end")
+            else:
+                ledger.end(message, frozenset({"moved"}))
 
     # --- consumers -------------------------------------------------------------------------------------------------
 
@@ -236,7 +367,12 @@ class Audit:
 
     def _identify(self, received: Received) -> Message | None:
         ledger = self.ledger
-        message = ledger.messages.get(message_id(*received.message_id))
+        message = course = ledger.messages.get(message_id(*received.message_id))
+        while course is not None:  # the notices of a task's courses have one id
+            is_new = not (course.key or course.ends) and received.key not in self._by_key
+            if course.key == received.key or (is_new and course.content.body == received.content.body):
+                message = course
+            course = course.former
         if message is None or message.content.body != received.content.body:
             check = "schedules" if "shadowq.schedule" in attributes_of(received.content) else "unexpected"
             ledger.report(check, f"{received.content.body} came, and should not exist")
@@ -259,7 +395,7 @@ class Audit:
             promises.check_standard_order(ledger, message)
         if 0 < ledger.settings.max_receive_count < number - message.unstarted:
             ledger.report("dead letters", f"{message} was received {number} times")
-        message.receives, message.dependencies = number, []
+        message.receives, message.dependencies, message.expires_as_before = number, [], False
         if ledger.version < 3:
             message.receives_before_version_3 = number
         else:  # A repeated receive may replace a delivery from before the upgrade, under the same number.
@@ -308,14 +444,23 @@ class Audit:
                 continue
             flying, keeps = message.in_flight_until_ms > ledger.now_ms, report.course is Course.KEEP
             self._change(commands.ChangeVisibility([(key, number, report.ms if keeps else 0)], (report.text,)), [])
-            if not keeps and ledger.version > 2 and number not in message.given_back:
-                message.given_back[number] = not report.unstarted
-                if report.unstarted:
-                    message.unstarted += 1
-                    message.backoff_ms, message.retry_ms = (0, 0), report.ms if flying else 0
-                    continue
-            if flying and not keeps and not ledger.is_exhausted(message):
-                message.retry_ms = report.ms
+            if not keeps:
+                self._retry(message, number, report, flying=flying)
+
+    def _retry(self, message: Message, number: int, report: WorkReport, *, flying: bool) -> None:
+        ledger = self.ledger
+        is_first = ledger.version > 2 and number not in message.given_back
+        if is_first:
+            message.given_back[number] = not report.unstarted
+            message.is_task = message.may_be_task = True
+        if is_first and report.unstarted:
+            message.unstarted += 1
+            message.backoff_ms, message.retry_ms = (0, 0), report.ms if flying else 0
+        elif flying and not ledger.is_exhausted(message):
+            message.retry_ms = report.ms
+        is_limited = ledger.settings.max_receive_count > 0 and not report.unstarted
+        if ledger.version > 4 and (is_limited or report.snoozed or report.ms > ledger.bounds["long_retry_ms"]):
+            ledger.renew(message)
 
     # --- messages end ----------------------------------------------------------------------------------------------
 
@@ -349,10 +494,12 @@ class Audit:
 
     def _purge(self) -> None:
         ledger = self.ledger
-        for message, ends in [(one, ledger.possible_ends(one)) for one in ledger.live.values()]:
+        for message, ends in [(one, ledger.possible_ends(one)) for one in ledger.live]:
             ledger.end(message, ends | {"purged"})
-        for message in ledger.messages.values():
+        for message in ledger.courses:
             message.known_from_seq = inf
+        ledger.readers.clear()
+        ledger.awaited.clear()
         ledger.recent = [(at_ms, "") for at_ms, _ in ledger.recent]  # the rates of groups begin anew
         ledger.names.clear()
         self._unique.clear()

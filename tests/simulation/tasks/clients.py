@@ -10,19 +10,20 @@ from msgspec.structs import replace
 from distribution_manager.core.queue_config.task_options import options_of
 from shadowq.protocol.commands import Cancel, Command, Content, Describe, Report, Send, Submit, encode
 from shadowq.protocol.ids import message_id
-from shadowq.protocol.tasks import Course, WorkReport
+from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX, Course, WorkReport
 from tests.cluster.loop import MS, SECOND
 from tests.cluster.process import EPOCH_MS
 from tests.simulation.backend import Backend
 from tests.simulation.clients import Client
 from tests.simulation.history import Op, SentMessage
 from tests.simulation.shards.backend import ShardsBackend
-from tests.simulation.tasks.queues import BACKOFF_MS_MAX, LIMITS, NOTICES, SCHEDULE, TaskPlan, draw_rules
+from tests.simulation.tasks.queues import BACKOFF_MS_MAX, LIMITS, NOTICES, SCHEDULE, SNOOZE_MS_MAX, TaskPlan, draw_rules
 
 if TYPE_CHECKING:
     from tests.simulation.world import World
 
 REFERENCES_RECENT = 12
+WORKFLOW_REFERENCES = 5
 CLOSING_STEP_US = 3 * SECOND
 
 
@@ -90,10 +91,12 @@ class TaskClient(Client):
             asked["expires-at"] = unix_s + delay_s + random.choice((0.3, 1.5, 5))
         if self._wants("unique", 0.25):
             asked["unique-key"] = f"u{random.randrange(3)}"
+        if self._wants("exclusive", 0.15):
+            asked["unique-key"] = f"{EXCLUSIVE_KEY_PREFIX}u{random.randrange(2)}"
         if self._wants("reply", 0.3):
             asked["reply-to"] = NOTICES
         if self._wants("after", 0.3):
-            recent = self._references[-REFERENCES_RECENT:]
+            recent = self._references[-(WORKFLOW_REFERENCES if self.world.plan.workflows else REFERENCES_RECENT) :]
             near = [one for one in recent if one[1] == content.group_id] or recent
             asked["after"] = ",".join(reference for reference, _ in random.choices(near, k=random.randint(1, 2)))
             self._awaited.update((one, content.group_id) for one in str(asked["after"]).split(","))
@@ -122,11 +125,14 @@ class TaskClient(Client):
         op.visible_ms = ms if course is Course.KEEP else 0
         texts = self._texts(len(op.handles)) or [""] * len(op.handles)
         unstarted = course is Course.RETRY and self.world.loop.now_us % 2 == 0
-        reports = [WorkReport(course, ms, text, unstarted, error=text) for text in texts]
+        snoozed = unstarted and self._wants("snoozes", 0.5)
+        ms = self.random.choice((700, 2_000, 2_000, SNOOZE_MS_MAX)) if snoozed else ms
+        reports = [WorkReport(course, ms, text, unstarted, error=text, snoozed=snoozed) for text in texts]
         return Report([(*handle, report) for handle, report in zip(op.handles, reports, strict=True)])
 
     def _describe(self, name: str) -> None:
-        self._call(name, "describe", Describe(self.random.choices(self._references[-3 * REFERENCES_RECENT :], k=10)))
+        references = self.random.choices(self._references[-3 * REFERENCES_RECENT :], k=10)
+        self._call(name, "describe", Describe(references, self.world.plan.workflows and self.random.random() < 0.3))
 
     def _cancel(self, name: str) -> None:
         running = self.world.loop.now_us % 2 == 0
@@ -134,6 +140,12 @@ class TaskClient(Client):
 
     def _call(self, name: str, kind: str, command: Command) -> None:
         self.ask(self._op(kind), lambda backend, op, answer: backend.execute(name, op, command, 0, answer), self._done)
+
+    def _done(self, op: Op, value: Any) -> None:
+        if op.kind == "describe" and op.status == "ok":
+            session, counter, statuses = value
+            self.world.history.statuses[session, counter] = statuses.found
+        super()._done(op, value)
 
     def _changes(self) -> dict[str, str | None]:
         rules = draw_rules(self.random, self._tasks)

@@ -1,13 +1,14 @@
 """What the operations so far say about the messages of one queue.
 
 Model: some ends have no operation: a deadline, a failed dependency. They may also come late. So the ledger tells what
-is certain from what is possible.
+is certain from what is possible. A message that is redriven has several courses, and each is a ``Message``.
 Invariant: it follows the user's pages, and shares no code with the state machine.
 """
 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from shadowq.protocol.commands import Content, Settings
@@ -16,6 +17,24 @@ from shadowq.protocol.tasks import NO_LIMITS, Action, Limits, TaskOptions
 NEVER_MS = 1 << 62
 RATE_SLACK_MS = 20
 """A receive may count against a rate for this much more than a second."""
+BOUNDS = {"inline_result": 8_192, "recheck_ms": 3_600_000, "long_retry_ms": 12 * 3_600_000}
+"""Unless a run has smaller ones: see bounds.py."""
+
+
+@dataclass(eq=False)
+class Dependency:
+    """``other``: the task whose end may count. ``may_fail``: at once, for example because that task is unknown."""
+
+    other: Message | None
+    may_fail: bool
+    is_direct: bool = False
+    """It is certain that the end of ``other`` counts."""
+    followers: list[Message] | None = None
+    """If a redriven task may wait for the next task of an id or name to end: those that it could be."""
+
+    @property
+    def candidates(self) -> list[Message]:
+        return [*([self.other] if self.other else []), *(self.followers or [])]
 
 
 @dataclass(eq=False)
@@ -27,7 +46,7 @@ class Message:
     options: TaskOptions
     sent_ms: int
     due_ms: int
-    retained_from_ms: int
+    retained_from_ms: tuple[int, int]
     advantage_ms: int
     deadline_ms: tuple[int, int] = (NEVER_MS, NEVER_MS)
     backoff_ms: tuple[int, int] = (0, 0)
@@ -35,8 +54,19 @@ class Message:
     """The wait that its worker has asked for, after its latest time in flight."""
     known_from_seq: float = float("inf")
     """From this entry on the queue must know it by id and name."""
-    dependencies: list[tuple[Message | None, bool]] = field(default_factory=list)
-    """(the message, whether it may count as missing)"""
+    dependencies: list[Dependency] = field(default_factory=list)
+    """Until it is delivered."""
+    version: int = 0
+    """The queue's, when it came."""
+    is_task: bool = False
+    """Certainly, for the rules of retention."""
+    may_be_task: bool = False
+    expires_as_before: bool = False
+    """Its period may have ended before version 5."""
+    former: Message | None = None
+    """The course before this one that had its id."""
+    alive_ms: int = 0
+    """The last time at which it was certainly there."""
     dead_letter: bool = False
     key: int = 0
     receives: int = 0
@@ -54,12 +84,17 @@ class Message:
     """Once it has certainly ended: the states in which it may have."""
     ended_ms: tuple[int, int] = (0, 0)
     ended_seq: int = 0
+    ended_version: int = 0
     passed_by: Counter[str] = field(default_factory=Counter)
     """FIFO: the turns that other groups had while this message was next in its own."""
 
     @property
     def group(self) -> str:
         return self.content.group_id
+
+    @property
+    def references(self) -> set[str]:
+        return {self.id, self.options.name} - {""}
 
     @property
     def returns_ms(self) -> tuple[int, ...]:
@@ -71,17 +106,31 @@ class Message:
 
 
 class Ledger:
-    """``prompt``: budgets are so large that each entry does all the work that is due."""
+    """``first_version``: that of the cluster when the run began."""
 
-    def __init__(self, name: str, prompt: bool) -> None:
+    def __init__(self, name: str, bounds: Mapping[str, int], first_version: int) -> None:
         self.name = name
-        self.prompt = prompt
+        self.prompt = "task_work" not in bounds
+        """Budgets are so large that each entry does all the work that is due."""
+        self.bounds = {**BOUNDS, **bounds}
+        self.first_version = first_version
         self.settings = Settings()
         self.version = 1
         self.seq = self.now_ms = self.unix_offset_ms = 0
+        self.unix_offsets_ms: set[int] = set()
+        self.courses: list[Message] = []
         self.messages: dict[str, Message] = {}
-        self.live: dict[str, Message] = {}
+        """The latest course of each id."""
+        self.live: dict[Message, None] = {}
         """Those that have not certainly ended, the oldest first."""
+        self.readers: dict[str, dict[str, bool]] = {}
+        """By the id of a task: the ids of those that may depend on it since version 5, and whether that is certain."""
+        self.awaited: dict[tuple[str, str], list[tuple[Message, Dependency]]] = {}
+        """By group and id or name: the dependencies that have ``followers``."""
+        self.is_redriven = False
+        """Messages have left it by a redrive."""
+        self.reached = Counter[str]()
+        """How often the run has certainly met each rare situation."""
         self.names: dict[tuple[str, str], Message] = {}
         self.published: list[Message] = []
         """What clients and schedules have sent."""
@@ -110,22 +159,33 @@ class Ledger:
         if message.ends:
             return message.ends
         rules, ends = self.settings.rules, set()
-        if message.retained_from_ms + self.settings.retention_ms <= self.now_ms:
-            ends.add("expired")
-            if message.dependencies and self.version > 2 and rules.on_failed_dependency is not Action.DROP:
-                ends.add(self._failure(Action.DEAD_LETTER, "expired"))
+        if self.may_be_over(message):
+            ends |= self._expiries(message)
         if message.in_flight_until_ms <= self.now_ms:
             if message.deadline_ms[0] <= self.now_ms:
-                ends.add(self._failure(rules.on_deadline, "expired"))
+                ends.add(self.failure(rules.on_deadline, "expired"))
             if self.is_exhausted(message):
                 ends.add("dead-lettered")
         if rules.on_failed_dependency is not Action.RUN:
-            for other, missing in message.dependencies:
-                if other is None or missing or self.possible_ends(other) - {"done"}:
-                    ends.add(self._failure(rules.on_failed_dependency, "dropped"))
+            for one in message.dependencies:
+                if one.may_fail or any(self.possible_ends(other) - {"done"} for other in one.candidates):
+                    ends.add(self.failure(rules.on_failed_dependency, "dropped"))
         return frozenset(ends)
 
-    def _failure(self, action: Action, if_dropped: str) -> str:
+    def _expiries(self, message: Message) -> set[str]:
+        drops, ends = self.settings.rules.on_failed_dependency is Action.DROP, set()
+        if self.version < 5 or message.expires_as_before or not message.is_task:
+            ends.add("expired")
+            if message.dependencies and self.version > 2 and not drops:
+                ends.add(self.failure(Action.DEAD_LETTER, "expired"))
+        is_spared = message.in_flight_until_ms > self.now_ms or self.waits_for_live_task(message)
+        if self.version > 4 and message.may_be_task and not is_spared:
+            ends.add(self.failure(Action.DEAD_LETTER, "expired"))
+            if drops and not self.is_released(message):
+                ends.add("expired")
+        return ends
+
+    def failure(self, action: Action, if_dropped: str) -> str:
         return "dead-lettered" if action is Action.DEAD_LETTER and self.settings.dead_letter_queue else if_dropped
 
     def is_exhausted(self, message: Message) -> bool:
@@ -134,19 +194,106 @@ class Ledger:
     def end(self, message: Message, ends: frozenset[str]) -> None:
         if not message.ends:
             message.ended_ms = message.sent_ms if self.possible_ends(message) else self.now_ms, self.now_ms
-            message.ended_seq = self.seq
-            del self.live[message.id]
+            message.ended_seq, message.ended_version = self.seq, self.version
+            del self.live[message]
         message.ends = ends
 
+    def ended_unix_ms(self, message: Message) -> tuple[int, int]:
+        """If it has ended."""
+        latest_ms = message.ended_ms[1] if message.ends else self.now_ms
+        return max(message.alive_ms, message.ended_ms[0]) + min(self.unix_offsets_ms), latest_ms + max(
+            self.unix_offsets_ms
+        )
+
+    # --- retention periods -----------------------------------------------------------------------------------------
+
+    def may_be_over(self, message: Message) -> bool:
+        return message.retained_from_ms[0] + self.settings.retention_ms <= self.now_ms
+
+    def prolong(self, message: Message) -> None:
+        """Time has passed, since version 5."""
+        retention_ms, (earliest_ms, latest_ms) = self.settings.retention_ms, message.retained_from_ms
+        if message.may_be_task and self.may_be_over(message) and message.in_flight_until_ms > self.now_ms:
+            latest_ms = max(latest_ms, message.in_flight_until_ms - retention_ms)
+            self.reached["a task is in flight after its retention period"] += latest_ms > message.retained_from_ms[1]
+        if not self.is_released(message) and self.now_ms > earliest_ms + retention_ms // 2:
+            latest_ms = max(latest_ms, self.now_ms)
+            # if it can only be released or fail from now on, it will have half a period at least
+            is_plain = not message.expires_as_before and all(one.followers is None for one in message.dependencies)
+            if is_plain and self.waits_for_live_task(message):
+                earliest_ms = self.now_ms - retention_ms // 2
+        message.retained_from_ms = earliest_ms, latest_ms
+
+    def renew(self, message: Message) -> None:
+        """Its period begins again when it is next due, if less than half would be left then."""
+        half_ms, (earliest_ms, latest_ms) = self.settings.retention_ms // 2, message.retained_from_ms
+        first_ms, last_ms = (max(self.now_ms, returns_ms) for returns_ms in message.returns_ms)
+        is_certain = first_ms > latest_ms + half_ms
+        self.reached["a retry renews a retention period"] += is_certain
+        message.retained_from_ms = (
+            first_ms if is_certain else max(earliest_ms, first_ms - half_ms),
+            max(latest_ms, last_ms) if last_ms > earliest_ms + half_ms else latest_ms,
+        )
+
+    # --- dependencies ----------------------------------------------------------------------------------------------
+
+    def waits_for_live_task(self, message: Message) -> bool:
+        return any(one.is_direct and one.other and not self.possible_ends(one.other) for one in message.dependencies)
+
+    def is_released(self, message: Message) -> bool:
+        """Whether it certainly waits for no dependency any more, unless one has made it fail."""
+        return all(self.prompt and self._has_ended(one) for one in message.dependencies)
+
+    def _has_ended(self, dependency: Dependency) -> bool:
+        other, followers = dependency.other, dependency.followers
+        if other is not None and not 0 < other.ended_seq < self.seq:
+            return False
+        return followers is None or any(one.ends == {"done"} and one.ended_seq < self.seq for one in followers)
+
+    def may_be_met(self, dependency: Dependency) -> bool:
+        if self.settings.rules.on_failed_dependency is Action.RUN:
+            return dependency.may_fail or any(map(self.possible_ends, dependency.candidates))
+        return any("done" in one.ends for one in dependency.candidates)
+
+    # --- statuses --------------------------------------------------------------------------------------------------
+
+    def add_reader(self, message: Message, reader: Message, *, is_certain: bool) -> None:
+        if self.version > 4:
+            readers = self.readers.setdefault(message.id, {})
+            readers[reader.id] = is_certain or readers.get(reader.id, False)
+
     def must_know(self, message: Message) -> bool:
-        kept_until_ms = (message.ended_ms[0] or message.sent_ms) + self.settings.rules.status_ms
-        return message.known_from_seq <= self.seq and (kept_until_ms > self.now_ms or not self.possible_ends(message))
+        if message.known_from_seq > self.seq:
+            return False
+        status_ms = self.settings.rules.status_ms
+        if (message.ended_ms[0] or message.sent_ms) + status_ms > self.now_ms or not self.possible_ends(message):
+            return True
+        readers = (self.messages[one] for one, is_certain in self.readers.get(message.id, {}).items() if is_certain)
+        return status_ms > 0 and any(map(self._may_still_run, (message, *readers)))
+
+    def _may_still_run(self, message: Message) -> bool:
+        """Whether it certainly is in the queue or a dead letter. No run is as long as a dead letter is kept."""
+        is_known = message.version > 4 and message.known_from_seq <= self.seq
+        return is_known and self.possible_ends(message) <= {"dead-lettered"}
+
+    def must_forget(self, message: Message) -> bool:
+        """It has ended."""
+        status_ms, since_ms = self.settings.rules.status_ms, message.ended_ms[1]
+        readers = [self.messages[one] for one in self.readers.get(message.id, ())]
+        for one in (message, *readers) if status_ms else ():
+            if not one.ends or ("dead-lettered" in one.ends and one.ended_version > 4) or one.known_from_seq > self.seq:
+                return False
+            if one is not message and "dead-lettered" in one.ends:
+                return False
+            if one is not message and one.ended_ms[1] >= message.ended_ms[0] + status_ms:
+                since_ms = max(since_ms, one.ended_ms[1] + self.bounds["recheck_ms"])
+        return since_ms + status_ms < self.now_ms and self.prompt and message.known_from_seq <= self.seq
 
     # --- what a receive could get ----------------------------------------------------------------------------------
 
     def in_flight(self, group: str | None = None) -> list[Message]:
         """``group`` None: of the whole queue."""
-        flying = [one for one in self.live.values() if one.in_flight_until_ms > self.now_ms]
+        flying = [one for one in self.live if one.in_flight_until_ms > self.now_ms]
         return flying if group is None else [one for one in flying if one.group == group]
 
     def delivered_after(self, time_ms: int, group: str | None) -> int:
@@ -158,8 +305,7 @@ class Ledger:
             return False
         if max(message.due_ms, message.returns_ms[1]) > self.now_ms:
             return False
-        released = all(other is None or 0 < other.ended_seq < self.seq for other, _ in message.dependencies)
-        return released and not self.possible_ends(message)
+        return self.is_released(message) and not self.possible_ends(message)
 
     def has_room(self, limits: Limits, group: str | None) -> bool:
         if self.limits_changed_seq and not (self.prompt and self.limits_changed_seq < self.seq):
@@ -170,9 +316,9 @@ class Ledger:
 
     def available(self) -> list[Message]:
         """The messages that a receive certainly could get now, if the queue's own limits have room."""
-        candidates = list(self.live.values())
+        candidates = list(self.live)
         if self.settings.fifo:
-            if self.settings.dead_letter_queue:  # a group also waits while its dead letters travel
+            if self.settings.dead_letter_queue or self.is_redriven:  # a group also waits while its dead letters travel
                 return []
             heads = {one.group: one for one in reversed(candidates)}
             candidates = [one for one in heads.values() if one.known_from_seq <= self.seq]

@@ -17,6 +17,9 @@ TIMERS = f"{NODE}/machine/tasks/timers.py"
 COPIES = f"{NODE}/machine/fan_out.py"
 SENDING = f"{NODE}/machine/commands/sending.py"
 HANDLES = f"{NODE}/machine/commands/delete_and_visibility.py"
+RETENTION = f"{NODE}/machine/tasks/retention.py"
+ENDED = f"{NODE}/machine/tasks/ended_tasks.py"
+STATE = f"{NODE}/machine/state.py"
 RUNS = f"{MANAGER}/shard/schedule_runs.py"
 
 _FAULTS = (
@@ -63,12 +66,12 @@ _FAULTS = (
         "task.since_ms = message.sent_ms",
         "task.since_ms = message.sent_ms + 3_000",
     ),
-    ("dependencies: one of two is enough", DEPENDENCIES, "in references:", "in references[:1]:"),
+    ("dependencies: one of two is enough", DEPENDENCIES, "in options.after:", "in options.after[:1]:"),
     (
         "dependencies: any end counts as done",
         COMPLETION,
-        "task.key), failure)",
-        'task.key), "")',
+        '"" if releases_dependents(status) else',
+        '"" if True else',
     ),
     (
         "unique: a receive frees the key",
@@ -127,7 +130,7 @@ _FAULTS = (
         "lost: a task expires with its timeout",
         TIMERS,
         "dequeue.give_back(state, task, task.delivery)",
-        "completion.expire(state, task)",
+        "completion.end(state, task, Phase.EXPIRED)",
     ),
     (
         "digest: a start forgets the load",
@@ -137,6 +140,113 @@ _FAULTS = (
     ),
 )
 
+_WORKFLOW_FAULTS = (
+    (
+        "dead letters: an expired task is dropped",
+        RETENTION,
+        "Action.DEAD_LETTER if is_task else",
+        "Action.DROP if is_task else",
+    ),
+    ("dead letters: a task expires in flight", RETENTION, "if is_task and _is_running(state, task):", "if False:"),
+    (
+        "dead letters: a task expires while its dependency lives",
+        RETENTION,
+        "elif is_task and _waits_for_live_task(state, task):",
+        "elif False:",
+    ),
+    ("dead letters: a release renews no period", DEPENDENCIES, "retention.outlast(state, task, state.now_ms)", "pass"),
+    ("dead letters: a retry renews no period", RETENTION, "if is_limited or report.snoozed", "if report.snoozed"),
+    ("dead letters: a snooze renews no period", RETENTION, " or report.snoozed", ""),
+    ("dead letters: a long delay renews no period", RETENTION, " or report.ms > VISIBILITY_TIMEOUT_MAX_MS", ""),
+    ("expiry: every retry renews the period", RETENTION, "if is_limited or", "if True or"),
+    (
+        "redrives: a task gets a new id",
+        f"{MANAGER}/outbox_delivery.py",
+        "resumes=one.redriven and bool(one.source)",
+        "resumes=False",
+    ),
+    (
+        "redrives: dependencies stay behind",
+        "shadowq/protocol/tasks.py",
+        "after=self.after if self.unmet_unix_ms else (),",
+        "",
+    ),
+    (
+        "redrives: their beginning is ignored",
+        STATE,
+        "max(options.unmet_unix_ms, began_ms) if",
+        "options.unmet_unix_ms if",
+    ),
+    (
+        "dependencies: a redriven task waits for no dead letter",
+        DEPENDENCIES,
+        "_wait_for(state, task, placeholder(task.group_id, reference))",
+        "pass",
+    ),
+    (
+        "dead letters: a child that comes first fails",
+        DEPENDENCIES,
+        "if state.settings.fifo:  # it would",
+        "if True:  # it would",
+    ),
+    (
+        "empty: a dependency that comes later releases nobody",
+        COMPLETION,
+        "index.keys_awaiting(task)",
+        "[task.key]",
+    ),
+    ("status: a task waits for what has failed again", DEPENDENCIES, " and other.unix_ms <= unmet_unix_ms", ""),
+    (
+        "status: a FIFO task waits for a later one",
+        DEPENDENCIES,
+        "if state.settings.fifo:  # it would",
+        "if False:  # it would",
+    ),
+    (
+        "dead letters: a queue without statuses looks at dependencies",
+        ENQUEUE,
+        " and (rules.status_ms or not options.unmet_unix_ms)",
+        "",
+    ),
+    ("status: a dead letter's is forgotten", ENDED, "since_ms += max(0, DEAD_LETTER_MS_MAX - status_ms)", "pass"),
+    ("status: a dependency's is forgotten", ENDED, "status_ms and _may_run(state, reader)", "status_ms and False"),
+    (
+        "status: a dead letter keeps none of its dependencies",
+        ENDED,
+        "return ended[1].unix_ms + DEAD_LETTER_MS_MAX >",
+        "return 0 >",
+    ),
+    ("status: a dependency's is kept for ever", ENDED, "status_ms and _may_run(state, reader)", "status_ms"),
+    (
+        "results: a large one is not filled in",
+        f"{NODE}/machine/machine.py",
+        "ended_tasks.with_results(self._base, session_results.with_contents(result))",
+        "session_results.with_contents(result)",
+    ),
+    (
+        "status: a brief one has a large result",
+        f"{NODE}/machine/tasks/status.py",
+        "if command.brief else",
+        "if False else",
+    ),
+    ("unique: an exclusive key ends with its time", ENQUEUE, "if is_exclusive(state, unique_key):", "if False:"),
+    (
+        "unique: a FIFO queue ignores exclusive keys",
+        SENDING,
+        "if holder := _holder_of_exclusive_key(state, content):",
+        "if holder := None:",
+    ),
+    (
+        "unique: a schedule's runs overlap",
+        SENDING,
+        "(Submit if with_options else Send)(command.messages)",
+        "Send([Content(one.body, one.attributes, one.group_id, one.deduplication_id) for one in command.messages])",
+    ),
+)
+"""Against the rules of version 5, which half of the seeds meet."""
+
 TASK_MUTATIONS = tuple(
-    Mutation(f"tasks, {name}", path, before, after, "tasks") for name, path, before, after in _FAULTS
+    Mutation(f"tasks, {group}{name}", path, before, after, "tasks")
+    for group, faults in (("", _FAULTS), ("workflows, ", _WORKFLOW_FAULTS))
+    for name, path, before, after in faults
 )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from shadowq.protocol.commands import Received, Refusal
-from shadowq.protocol.tasks import Action, Course, Status
+from shadowq.protocol.tasks import Course, Status
 from tests.simulation.tasks.ledger import Ledger, Message
 
 PRIORITY_STEPS = 4
@@ -20,18 +20,17 @@ def check_time(ledger: Ledger, message: Message) -> None:
         ledger.report("backoff", f"{message} came {now_ms - message.in_flight_until_ms} ms after its time in flight")
     if now_ms >= message.deadline_ms[1]:
         ledger.report("deadline", f"{message} came {now_ms - message.deadline_ms[1]} ms after its deadline")
-    if now_ms >= message.retained_from_ms + ledger.settings.retention_ms:
+    if now_ms >= message.retained_from_ms[1] + ledger.settings.retention_ms:
         ledger.report("expiry", f"{message} came after its retention period")
 
 
 def check_dependencies(ledger: Ledger, message: Message) -> None:
-    for other, missing in message.dependencies:
-        if ledger.settings.rules.on_failed_dependency is Action.RUN:
-            respected = other is None or missing or bool(ledger.possible_ends(other))
-        else:
-            respected = other is not None and "done" in other.ends
-        if not respected:
-            ledger.report("dependencies", f"{message} came, but {other or 'a missing message'} is not done")
+    for one in message.dependencies:
+        if not ledger.may_be_met(one):
+            ledger.report("dependencies", f"{message} came, but {one.other or 'a missing message'} is not done")
+        ledger.reached["a redriven task runs after a dependency that came later"] += bool(
+            one.followers and not one.other
+        )
 
 
 def check_in_flight(ledger: Ledger, message: Message) -> None:
@@ -105,7 +104,7 @@ def _check_overtaking(ledger: Ledger, message: Message, other: Message) -> None:
 
 def check_fifo_order(ledger: Ledger, message: Message, batch: list[Message]) -> None:
     """Also notes that the earlier messages of its group have ended."""
-    group = [one for one in ledger.live.values() if one.group == message.group]
+    group = [one for one in ledger.live if one.group == message.group]
     for earlier in group[: group.index(message)]:
         if earlier in batch:
             continue
@@ -133,8 +132,7 @@ def possible_states(ledger: Ledger, message: Message | None) -> set[str]:
     now_ms, until_ms = ledger.now_ms, message.in_flight_until_ms
     states = {*ledger.possible_ends(message), *(() if ledger.must_know(message) else ("unknown",))}
     if message.ends:
-        overdue = message.ended_ms[1] + ledger.settings.rules.status_ms < now_ms
-        return {"unknown"} if overdue and ledger.prompt and message.known_from_seq <= ledger.seq else states
+        return {"unknown"} if ledger.must_forget(message) else states
     if until_ms > now_ms:
         return states | {"in-flight"}
     if message.receives and not ledger.prompt:
@@ -147,27 +145,35 @@ def possible_states(ledger: Ledger, message: Message | None) -> set[str]:
     return states
 
 
-def check_status(ledger: Ledger, message: Message | None, status: Status | None) -> None:
+def check_status(ledger: Ledger, message: Message | None, status: Status | None, *, brief: bool) -> None:
     """Also notes an end that the status tells of. Whatever comes later must agree with it."""
     state, possible = "unknown" if status is None else status.phase.text, possible_states(ledger, message)
     if state not in possible:
         ledger.report("status", f"{message} is said to be {state}, but is one of {sorted(possible)}")
     elif status is not None and message is not None:
-        check_fields(ledger, "status", message, status.for_clients())
+        is_apart = message.ended_version > 4 and len(message.result) > ledger.bounds["inline_result"]
+        check_fields(ledger, "status", message, status.for_clients(), with_result=not (brief and is_apart))
+        ledger.reached[f"a result that is kept apart is {'left out' if brief else 'read'}"] += is_apart
+        if message.ends and message.ended_ms[1] + ledger.settings.rules.status_ms < ledger.now_ms:
+            ledger.reached[
+                f"a status is kept for {'a dead letter' if state == 'dead-lettered' else 'a dependent'}"
+            ] += 1
         if state == "in-flight" and status.unix_ms != message.in_flight_until_ms + ledger.unix_offset_ms:
             ledger.report("status", f"{message} is not in flight until {status.unix_ms}")
         if state in ledger.possible_ends(message):
             ledger.end(message, frozenset({state}))
 
 
-def check_fields(ledger: Ledger, check: str, message: Message, status: dict[str, object]) -> None:
+def check_fields(
+    ledger: Ledger, check: str, message: Message, status: dict[str, object], *, with_result: bool = True
+) -> None:
     true = {
         "messageId": message.id,
         "receiveCount": message.receives - message.unstarted,
         "name": message.options.name,
         "groupId": message.group,
         "progress": message.progress,
-        "result": message.result if status["state"] == "done" else "",
+        "result": message.result if status["state"] == "done" and with_result else "",
     }
     for name, value in true.items():
         if status.get(name, "") != value:

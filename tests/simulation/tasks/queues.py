@@ -12,6 +12,8 @@ from typing import Any
 
 import msgspec
 
+from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX
+
 NOTICES = "notices"
 """This queue also takes the copies that match a filter."""
 SCHEDULE = "Schedule.beat"
@@ -21,6 +23,9 @@ LIMITS = {"MaxInFlight": (3, 12), "MaxInFlightPerGroup": (1, 3), "MaxRate": (4, 
 TASK_SIZES = {"MaxMessagesPerShard": ("10", "30"), "MaxBytesPerShard": ("800", "2500")}
 FIFO_FEATURES = ("deadline", "after", "reply", "progress", "reports")
 STANDARD_FEATURES = (*FIFO_FEATURES, "priority", "delay", "unique", "tenants")
+WORKFLOW_FEATURES = ("after", "progress", "reports", "redrives", "snoozes", "exclusive")
+SNOOZE_MS_MAX = 5_000
+"""More than most retention periods of these runs."""
 
 
 class TaskPlan(msgspec.Struct, frozen=True):
@@ -38,6 +43,14 @@ def draw_tasks(random: Random) -> TaskPlan:
     name, features = ("f0.fifo", FIFO_FEATURES) if random.random() < 0.3 else ("s0", STANDARD_FEATURES)
     chosen = tuple(feature for feature in features if random.random() < 0.8)
     return TaskPlan(name, chosen, random.choice((0, 0, 2_000_000, 5_000_000)))
+
+
+def draw_workflow_tasks(random: Random) -> TaskPlan:
+    tasks = draw_tasks(random)
+    # most tasks that have a tenant would depend on one of another, which is missing
+    features = {feature for feature in tasks.features if feature != "tenants" or random.random() < 0.3}
+    features |= {feature for feature in WORKFLOW_FEATURES if random.random() < 0.85}
+    return TaskPlan(tasks.queue, tuple(sorted(features)), 0)
 
 
 def for_shards(tasks: TaskPlan) -> TaskPlan:
@@ -75,8 +88,7 @@ def draw_queues(random: Random, tasks: TaskPlan, factor: int) -> list[dict[str, 
         attributes["MessageRetentionPeriod"] = random.choice((None, None, None, "6"))
     if random.random() < 0.4:
         names.append(f"d{tasks.queue}")
-        arn = f"arn:aws:sqs:us-east-1:000000000000:{names[-1]}"
-        attributes["RedrivePolicy"] = json.dumps({"deadLetterTargetArn": arn, "maxReceiveCount": random.randint(2, 4)})
+        attributes["RedrivePolicy"] = _policy(names[-1], random.randint(2, 4))
     if random.random() < 0.4:
         names.append(f"c{tasks.queue}")
         attributes["CopyTo"] = json.dumps({names[-1]: {}, NOTICES: {"event": ["paid", "refund.*"]}})
@@ -90,6 +102,42 @@ def draw_queues(random: Random, tasks: TaskPlan, factor: int) -> list[dict[str, 
         name: value for name, value in attributes.items() if value and name not in tasks.barred
     }
     return queues
+
+
+def _policy(target: str, receives: int) -> str:
+    arn = f"arn:aws:sqs:us-east-1:000000000000:{target}"
+    return json.dumps({"deadLetterTargetArn": arn, "maxReceiveCount": receives})
+
+
+def draw_workflow_queues(random: Random, tasks: TaskPlan, factor: int) -> list[dict[str, Any]]:
+    """Most tasks fail or expire some time, and have a dead-letter queue to come back from."""
+    queues = draw_queues(random, tasks, factor)
+    attributes, fifo = queues[-1]["attributes"], tasks.queue.endswith(".fifo")
+    if "redrives" in tasks.features and "RedrivePolicy" not in attributes:
+        queues.insert(
+            0, {"name": f"d{tasks.queue}", "factor": factor, "attributes": {"FifoQueue": "true"} if fifo else {}}
+        )
+        attributes["RedrivePolicy"] = _policy(f"d{tasks.queue}", random.randint(1, 3))
+    if random.random() < 0.4:
+        attributes.pop("OnFailedDependency", None)
+    attributes["StatusRetentionSeconds"] = random.choice(("1", "4", "4", "3600"))
+    if random.random() < 0.15:
+        del attributes["StatusRetentionSeconds"]
+    # only its retention period ends a redriven task whose dependency never comes
+    may_wait = not fifo and {"after", "redrives"} <= {*tasks.features} and "StatusRetentionSeconds" in attributes
+    if may_wait or random.random() < 0.3:
+        attributes["MessageRetentionPeriod"] = random.choice(("3", "4", "6", "12"))
+    if "MessageRetentionPeriod" in attributes:
+        attributes.pop(SCHEDULE, None)
+    elif "exclusive" in tasks.features:
+        run = {"body": "beat", "attributes": {"shadowq.unique-key": f"{EXCLUSIVE_KEY_PREFIX}beat"}}
+        attributes[SCHEDULE] = json.dumps({"cron": f"*/{SCHEDULE_EVERY_MS // 1_000} * * * * *", **run})
+    return queues
+
+
+def draw_workflow_bounds(random: Random) -> dict[str, int]:
+    """Results have three to five characters."""
+    return {"inline_result": random.choice((0, 4, 8_192)), "recheck_ms": 1_000, "long_retry_ms": BACKOFF_MS_MAX - 1}
 
 
 def draw_bounds(random: Random) -> dict[str, int]:

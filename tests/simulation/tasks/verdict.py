@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import json
 from bisect import bisect_left, bisect_right
-from collections import Counter
-from collections.abc import Mapping
+from collections import Counter, deque
+from collections.abc import Iterable, Iterator, Mapping
 from fnmatch import fnmatchcase
 from itertools import pairwise
-from typing import Any, NamedTuple
+from typing import Any
 
-from shadowq.protocol.commands import Entry, Result
 from shadowq.protocol.ids import message_id
 from tests.cluster.loop import MS
 from tests.simulation.checkers import Finding
@@ -18,7 +17,9 @@ from tests.simulation.checkers.common import acknowledged
 from tests.simulation.checkers.holders import check_holders
 from tests.simulation.checkers.loss import check_resurrected
 from tests.simulation.history import History, QueueFacts
+from tests.simulation.plan import Plan
 from tests.simulation.tasks.audit import Audit, attributes_of
+from tests.simulation.tasks.evidence import Applied, gather
 from tests.simulation.tasks.ledger import Ledger, Message
 from tests.simulation.tasks.promises import check_fields
 from tests.simulation.tasks.queues import NOTICES, SCHEDULE_EVERY_MS
@@ -27,24 +28,22 @@ RUN_LATE_MS_MAX = 3_000
 """In a cluster without faults."""
 
 
-class Applied(NamedTuple):
-    """``at_us``: when the first replica applied the entry, in the time of the clients' history."""
-
-    at_us: int
-    entry: Entry
-    results: list[Result | None]
-    made_us: int
-    """When its owner made it. Without a quorum, that may be long before."""
-
-
 def check_tasks(
-    history: History, logs: Mapping[str, list[list[Applied]]], prompt: bool, calm_us: float
-) -> list[Finding]:
-    """``logs``: by queue id, that of each shard. Only the queue that clients work with has several.
+    history: History, logs: Mapping[str, list[list[Applied]]], plan: Plan, calm_us: float
+) -> tuple[list[Finding], dict[str, int]]:
+    """Returns the findings, and how often the run has met each rare situation.
 
-    ``prompt``: see Ledger. ``calm_us``: from then on schedules must have caught up.
+    ``logs``: by queue id, that of each shard. Only the queue that clients work with has several, and it comes last.
+    ``calm_us``: from then on schedules must have caught up.
     """
-    ledgers = {one: [_audit(history, one, log, prompt, calm_us) for log in logs[one.queue]] for one in history.queues}
+    evidence = gather(one for shards in logs.values() for log in shards for one in log) if plan.workflows else None
+    ledgers: dict[QueueFacts, list[Ledger]] = {}
+    for facts in history.queues:
+        audits = [Audit(Ledger(facts.name, plan.bounds, plan.version), history, evidence) for _ in logs[facts.queue]]
+        dead_letters = sorted(evidence.dead_letters.values()) if evidence and facts.dead_letter else []
+        for audit, log in zip(audits, logs[facts.queue], strict=True):
+            _audit(history, facts, audit, _after_dead_letters(audit, log, dead_letters), calm_us)
+        ledgers[facts] = [audit.ledger for audit in audits]
     homes = {facts.name: shards[0] for facts, shards in ledgers.items()}
     for facts, shards in ledgers.items() if history.drained else ():
         _check_logged(history, facts, shards)
@@ -52,12 +51,21 @@ def check_tasks(
             _check_ends(ledger, homes)
             _check_copies(ledger, homes)
     found = [finding for shards in ledgers.values() for ledger in shards for finding in ledger.findings.items()]
-    return found + check_holders(history) + check_resurrected(history)
+    found += check_holders(history) + check_resurrected(history, {*evidence.redriven.values()} if evidence else ())
+    return found, sum((ledger.reached for ledger in homes.values()), Counter[str]())
 
 
-def _audit(history: History, facts: QueueFacts, log: list[Applied], prompt: bool, calm_us: float) -> Ledger:
-    ledger = Ledger(facts.name, prompt)
-    audit, owes = Audit(ledger, history.evictions), [set[Message]()]
+def _after_dead_letters(audit: Audit, log: list[Applied], dead_letters: list[tuple[int, str]]) -> Iterator[Applied]:
+    """Before each entry, it tells the audit of the dead letters that had arrived when that entry was first applied."""
+    waiting = deque(dead_letters)
+    for applied in log:
+        while waiting and waiting[0][0] < applied.at_us:
+            audit.dead_lettered(waiting.popleft()[1])
+        yield applied
+
+
+def _audit(history: History, facts: QueueFacts, audit: Audit, log: Iterable[Applied], calm_us: float) -> None:
+    ledger, owes, times_us = audit.ledger, [set[Message]()], []
     prompt_us, late_us = calm_us, RUN_LATE_MS_MAX * MS
     for at_us, entry, results, made_us in log:
         if made_us < calm_us and at_us - made_us > late_us:  # no quorum yet: the drain checks that it returns in time
@@ -67,14 +75,13 @@ def _audit(history: History, facts: QueueFacts, log: list[Applied], prompt: bool
             ledger.report("schedules", f"at {entry.unix_ms} they have only run through {audit.schedules}")
         audit.enter(entry, results)
         owes.append({one for one in ledger.owed() if not (facts.retention_ms or one.options.expires_unix_ms)})
-    times_us = [applied.at_us for applied in log]
+        times_us.append(at_us)
     # an owner answers most empty receives without an entry; a receive may pass over one of several shards
     for op in () if history.sharded else history.of("receive", facts.queue):
         meanwhile = owes[bisect_left(times_us, op.invoked_us) : bisect_right(times_us, op.completed_us or 0) + 1]
         # a queue may be empty in the middle of an entry, unless a message stays through it
         if op.status == "ok" and not op.got and all(meanwhile) and all(a & b for a, b in pairwise(meanwhile)):
             ledger.report("empty", f"receive {op.number} got nothing, though messages were there all the time")
-    return ledger
 
 
 def _check_logged(history: History, facts: QueueFacts, shards: list[Ledger]) -> None:
@@ -89,20 +96,24 @@ def _check_ends(ledger: Ledger, ledgers: Mapping[str, Ledger]) -> None:
     """Each message had a reason to end. The dead-letter queue and its notice agree with that reason."""
     target = ledgers.get(ledger.settings.dead_letter_queue)
     notices: dict[str, list[dict[str, Any]]] = {}
-    for message in ledgers[NOTICES].messages.values():
+    for message in ledgers[NOTICES].courses:
         if message.content.body.startswith("{"):
             notice = json.loads(message.content.body)
             notices.setdefault(notice["messageId"], []).append(notice)
-    for message in ledger.messages.values():
-        possible = ledger.possible_ends(message)
-        arrived = target is not None and message.id in target.messages
+    arrivals, courses = Counter(one.id for one in (target.courses if target else ())), Counter[str]()
+    for message in ledger.courses:
+        possible, is_last = ledger.possible_ends(message), ledger.messages[message.id] is message
+        earlier, courses[message.id] = courses[message.id], courses[message.id] + 1
+        arrived = arrivals[message.id] > earlier
+        if is_last and arrivals[message.id] > earlier + 1:
+            ledger.report("duplicates", f"{message} is a dead letter more often than it has failed")
         ends = {end for end in possible if (end == "dead-lettered") == arrived}
         if not possible:
             ledger.report("lost", f"{message} is gone without a reason")
         elif not ends:
             ledger.report("dead letters", f"{message} is one of {sorted(possible)}, but its arrival is {arrived}")
         elif message.options.reply_to:
-            its_notices = notices.get(message.id, [])
+            its_notices = notices.get(message.id, [])[earlier : None if is_last else earlier + 1]
             states = [notice["state"] for notice in its_notices]
             if states not in [[] if end == "purged" else [end] for end in ends]:
                 ledger.report("notices", f"{message} is one of {sorted(ends)}, but its notices say {states}")
@@ -114,7 +125,7 @@ def _check_copies(ledger: Ledger, ledgers: Mapping[str, Ledger]) -> None:
     published = {message.id for message in ledger.published}
     for subscriber in ledger.settings.subscribers:
         wanted = [_copied(one) for one in ledger.published if _matches(one, subscriber.match)]
-        arrived = [_copied(one) for one in ledgers[subscriber.queue].messages.values() if one.id in published]
+        arrived = [_copied(one) for one in ledgers[subscriber.queue].courses if one.id in published]
         if arrived != wanted:
             wrong = sorted({*arrived} ^ {*wanted})
             ledger.report("copies", f"{subscriber.queue} is wrong about {wrong[:2] or 'their order'}")
