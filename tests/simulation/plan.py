@@ -20,12 +20,16 @@ from tests.simulation import swarm
 from tests.simulation.flows.queues import ACTS, HOARDS_US, FlowPlan, draw_flow_queues, draw_flows, policy
 from tests.simulation.outages import schedule
 from tests.simulation.tasks.queues import (
+    SCHEDULE,
     TASK_SIZES,
     TaskPlan,
     draw_bounds,
     draw_queues,
     draw_tasks,
     draw_weights,
+    draw_workflow_bounds,
+    draw_workflow_queues,
+    draw_workflow_tasks,
     for_shards,
 )
 
@@ -106,6 +110,10 @@ BIT_ROT_PROFILES = ("all", "nodes", "deep", "tasks", "disks", "tails")
 BIT_ROT_FAULTS = 40
 MODELLED_KINDS = frozenset({"node_corrupt", "node_damage"})
 """Only a FaultyStore knows how to have these faults."""
+TESTED_SEED_MAX = 1_000
+"""Tests and mutations rely on the plans of the seeds up to this one."""
+LATER_VERSION_DRAWS = (0.6, 0.68)
+"""With a draw between these, a run begins at version 4 or later. They leave the plans of seeds.txt as they are."""
 RECEIVE_HOPS = 6
 """There and back: to the owner, to a quorum of replicas, and to the one that applies the entry."""
 RECEIVE_WRITES = 4
@@ -177,6 +185,8 @@ class Plan(msgspec.Struct):
     """At which the cluster works in the beginning. If it is not the newest, an operator finishes the upgrade."""
     asynchronous: bool = False
     tasks: TaskPlan | None = None
+    workflows: bool = False
+    """The tasks meet the rules of version 5: redrives, short retention periods, and results that are kept apart."""
     shards: bool = False
     bundles: bool = False
     files: bool = False
@@ -194,6 +204,8 @@ class Plan(msgspec.Struct):
 
 def make_plan(seed: int, profile: str = "all") -> Plan:
     plan = _plan(seed, profile)
+    if profile == "tasks" and seed % 4 in {0, 3}:  # this leaves out the older seeds of seeds.txt
+        plan = _with_workflows(plan, Random(f"workflows {seed}"))
     if plan.promises_success:
         plan.visible_ms_min = _receive_ms(plan)
     stored = Random(f"stored {seed} {profile}")
@@ -211,10 +223,12 @@ def _receive_ms(plan: Plan) -> int:
 def _before_last_upgrade(plan: Plan, random: Random) -> Plan:
     """Some runs begin at version 2 or a later one that is not the newest."""
     deletes_targets = plan.flows is not None and "drop" in plan.flows.acts  # version 2 has no rule for that
-    if plan.version < NEWEST or deletes_targets or random.random() > 0.25:
+    draw = random.random()
+    is_later = plan.seed > TESTED_SEED_MAX and LATER_VERSION_DRAWS[0] < draw < LATER_VERSION_DRAWS[1]
+    if plan.version < NEWEST or not (is_later or (draw <= 0.25 and not deletes_targets)):
         return plan
     finish = Fault(random.randrange(plan.load_us), "finish_upgrade", 0, random.getrandbits(32))
-    version = random.randrange(2, NEWEST)
+    version = random.randrange(4, NEWEST) if is_later else random.randrange(2, 4)
     return msgspec.structs.replace(plan, version=version, faults=sorted([*plan.faults, finish], key=_order))
 
 
@@ -570,6 +584,21 @@ def _with_tasks(plan: Plan, random: Random, tasks: TaskPlan) -> Plan:
         load_us=TASKS_LOAD_US,
         timeouts_us=(3 * SECOND,),
     )
+
+
+def _with_workflows(plan: Plan, random: Random) -> Plan:
+    """Clients send less, so that more redriven tasks get their turn."""
+    tasks = draw_workflow_tasks(random)
+    queues = draw_workflow_queues(random, tasks, plan.queues[-1]["factor"])
+    weights = draw_weights(random, tasks) | {"send": random.randint(2, 4), "delete": 9, "describe": 3}
+    if SCHEDULE in queues[-1]["attributes"]:  # a run that is purged looks like one that was left out
+        weights["purge"] = 0
+    bounds = plan.bounds | draw_workflow_bounds(random)
+    plan = msgspec.structs.replace(plan, workflows=True, tasks=tasks, queues=queues, weights=weights, bounds=bounds)
+    if random.random() < 0.15:
+        finish = Fault(random.randrange(plan.load_us), "finish_upgrade", 0, random.getrandbits(32))
+        plan.version, plan.faults = 4, sorted([*plan.faults, finish], key=_order)
+    return plan
 
 
 def _with_mixed_tasks(plan: Plan, random: Random) -> Plan:

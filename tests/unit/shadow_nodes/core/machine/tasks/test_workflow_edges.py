@@ -1,0 +1,81 @@
+"""The rules of version 5 where they meet late timers, each other, or a second message with the same id."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from shadow_nodes.core.machine.tasks.timers import OUTBOX_FULL_MESSAGES
+from shadowq.protocol.commands import (
+    Accept,
+    Content,
+    Delete,
+    Describe,
+    OutboxMessage,
+    Receive,
+    Send,
+    Settle,
+    Submit,
+    Tick,
+    Upgrade,
+)
+from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX, Action, Subscriber, TaskOptions, TaskRules
+from tests.unit.shadow_nodes.core.machine.machine_driver import Shard, bodies, handles
+
+RETENTION_MS = 60_000
+STATUS_MS = 1_000
+
+
+def upgraded(action: Action = Action.DEAD_LETTER, **settings: Any) -> Shard:
+    rules = TaskRules(status_ms=STATUS_MS, on_failed_dependency=action)
+    shard = Shard(retention_ms=RETENTION_MS, dead_letter_queue="dlq", rules=rules, **settings)
+    shard.do(Upgrade(5))
+    return shard
+
+
+def named(name: str, *after: str, **options: Any) -> Content:
+    return Content(name, task=TaskOptions(name=name, after=after, **options))
+
+
+def test_a_dead_letter_that_returns_to_its_own_queue_leaves_no_name_behind() -> None:
+    for is_late in False, True:  # it ends before or after the first status does
+        shard = upgraded()
+        shard.do(Submit([named("child", "missing")]))
+        (left,) = shard.machine.outbox(0, 1)
+        shard.do(Settle(left.number))
+        shard.now += is_late * (14 * 86_400_000 - STATUS_MS)
+        shard.do(Accept("here/0", [OutboxMessage(1, left.message_id, left.content, shard.now, "here", "here")]))
+        shard.now += is_late * STATUS_MS
+        shard.do(Delete(handles(shard.do(Receive(1)))))
+        shard.now += STATUS_MS
+        shard.do(Tick())
+        assert shard.machine._state.index.is_empty
+
+
+def test_a_running_task_keeps_its_key_while_a_full_outbox_holds_up_expiry() -> None:
+    shard = upgraded(subscribers=(Subscriber("slow"),))
+    run = Submit([named("run", unique_key=f"{EXCLUSIVE_KEY_PREFIX}run")])
+    first = shard.do(run)
+    shard.do(Receive(1, 2 * RETENTION_MS))
+    shard.do(Send([Content("copied")] * OUTBOX_FULL_MESSAGES))
+    shard.now += RETENTION_MS
+    assert shard.do(run) == first
+
+
+def test_a_task_that_runs_after_any_end_does_not_expire_with_its_dependency() -> None:
+    shard = upgraded(Action.RUN)
+    shard.do(Submit([named("work"), named("clean up", "work")]))
+    shard.now += RETENTION_MS
+    shard.do(Tick())
+    assert bodies(shard.do(Receive(2))) == ["clean up"]
+
+
+def test_a_result_is_kept_for_a_redriven_task_that_came_before_its_dependency_was_known() -> None:
+    shard = upgraded()
+    child = named("child", "parent", unmet_unix_ms=shard.now)
+    shard.do(Accept("dlq/0", [OutboxMessage(1, (1, 1, 0), child, 0, "here", "here", redriven=True, resumes=True)]))
+    shard.do(Submit([named("parent")]))
+    shard.do(Delete(handles(shard.do(Receive(1))), ("result",)))
+    shard.now += 2 * STATUS_MS
+    (status,) = shard.do(Describe([("parent", "")])).found
+    assert status is not None
+    assert status.result == "result"
