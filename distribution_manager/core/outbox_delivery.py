@@ -104,7 +104,7 @@ class _Delivery:
         if not message.redriven or message.copy or self._env.version < versions.RESUMED_WORKFLOWS:
             return False
         try:
-            origin = self._env.directory.queue(message.source) if message.source else None
+            origin = self._env.directory.queue(message.source) if message.source else self._source
         except UnreadableValueError:
             origin = None
         return any(queue is not None and STATUS_RETENTION in queue.attributes for queue in (target, origin))

@@ -32,10 +32,10 @@ from distribution_manager.queues.shard_calls import together
 from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol import versions
 from shadowq.protocol.browsing import Browse, Browsed, Cursor, Filter, Found, decode_browsed
-from shadowq.protocol.commands import Act, Items, OutboxMessage, Refusal, Repair, encode
+from shadowq.protocol.commands import Act, Content, Items, OutboxMessage, Refusal, Repair, encode
 from shadowq.protocol.damage import WITHHELD_MS, is_lost
 from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX, MIB
-from shadowq.protocol.tasks import Phase, failures_bytes
+from shadowq.protocol.tasks import NO_OPTIONS, Phase, TaskOptions, failures_bytes
 
 STEP_SECONDS = 1.0
 NODE_SECONDS_MAX = 3.0
@@ -152,9 +152,9 @@ class MessageBrowser:
         if job.verb == "copy":
             assert job.target is not None
             copies = [
-                OutboxMessage(one.key, one.message_id, replace(one.content, task=None), 0, target, redriven=True)
-                for one in messages
-                if not is_lost(one.content)
+                OutboxMessage(one.message.key, one.message.message_id, self._copy_of(one), 0, target, redriven=True)
+                for one in found
+                if not is_lost(one.message.content)
             ]
             if copies:
                 await self._queues.accept(job.target, f"copy/{shard}/{job.id}", copies)
@@ -164,6 +164,14 @@ class MessageBrowser:
         _, _, result = await self._queues.execute(queue, shard, command, INTERNAL)
         assert isinstance(result, Items), "a Repair is answered by Items"
         return result.outcomes
+
+    def _copy_of(self, found: Found) -> Content:
+        """A copy asks for nothing, except that a step of a workflow still follows those that it has waited for."""
+        content, options = found.message.content, found.message.content.task or NO_OPTIONS
+        is_waiting = found.phase is Phase.BLOCKED or options.unmet_unix_ms > 0
+        if not is_waiting or self._driver.cluster.version < versions.RESUMED_WORKFLOWS:
+            return replace(content, task=None)
+        return replace(content, task=TaskOptions(after=options.after, unmet_unix_ms=self._queues.unix_ms))
 
     async def _begin(self, queue: QueueMetadata, cursor: Cursor) -> tuple[dict[int, int], Step]:
         """Also returns the newest entry of each shard, by its number."""

@@ -546,10 +546,11 @@ class MessageCalls(QueueFinder):
         return statuses
 
     async def describe_many(
-        self, queue: QueueMetadata, references: list[tuple[str, str]], principal: Principal
+        self, queue: QueueMetadata, references: list[tuple[str, str]], principal: Principal, *, brief: bool = False
     ) -> list[Status | None]:
         """As ``describe``, for more than one batch."""
-        found = await together(self.describe(queue, one, principal) for one in batched(references, BATCH_MESSAGES_MAX))
+        batches = batched(references, BATCH_MESSAGES_MAX)
+        found = await together(self.describe(queue, one, principal, brief=brief) for one in batches)
         return [status for batch in found for status in batch]
 
     async def _refer(

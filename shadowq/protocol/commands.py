@@ -462,7 +462,7 @@ class Describe(Value, frozen=True, tag=17):
 
     references: list[tuple[str, str]]
     brief: bool = False
-    """Large results are left out."""
+    """Large results are left out: see ``tasks.RESULT_LEFT_OUT``."""
 
 
 class Report(Value, frozen=True, tag=26):

@@ -55,11 +55,9 @@ class TaskOptions(Value, frozen=True):
         return TaskOptions(
             self.priority,
             name=self.name,
-            after=self.after if self.unmet_unix_ms else (),
             reply_to=self.reply_to,
             estimate_ms=self.estimate_ms,
             first_progress=self.first_progress,
-            unmet_unix_ms=self.unmet_unix_ms,
         )
 
 
@@ -161,6 +159,8 @@ class WorkReport(Value, frozen=True):
 
 NO_REPORT = "no report: its consumer has died, lost its connection, or let the visibility timeout end"
 """The error of an attempt that no worker has reported on."""
+RESULT_LEFT_OUT = "its result is left out"
+"""The reason in the status of a task with a large result, if that was asked for briefly."""
 FAILURE_ATTRIBUTE = "shadowq.failure"
 """Of a task's dead letter: JSON with its status's ``reason`` and ``failures``."""
 

@@ -24,6 +24,8 @@ RETRY_S_MAX: Final = 366 * 86_400
 """The longest delay of a new task, or of a retry."""
 RETRY_S_MAX_VERSION_4: Final = 12 * 3600
 """Until an upgrade from release 0.4 is finished."""
+DEPLOY_S_MAX: Final = 3600
+"""For so long, workers pass on a call that they do not understand, since a newer one may be about to start."""
 
 HEARTBEATS_PER_LEASE: Final = 3
 HEARTBEAT_S_DEFAULT: Final = 5.0

@@ -17,9 +17,9 @@ def stored_key(text: str, *, with_commas: bool = False) -> str:
     return f"{_prefix_of(text)}sha256:{sha256(text.encode('utf-8', 'surrogatepass')).hexdigest()}"
 
 
-def key_of_function(function: str, text: str) -> str:
-    """Equal texts give different keys for different functions, whose names have no colon."""
-    return stored_key(f"{_prefix_of(text)}shadowq.function:{function}:{text}")
+def key_of_function(function: str, group: str, text: str) -> str:
+    """A key belongs to its function, and to its group: a FIFO queue would compare it with those of all groups."""
+    return stored_key(f"{_prefix_of(text)}shadowq.function:{function}:{len(group)}:{group}{text}")
 
 
 def _prefix_of(text: str) -> str:

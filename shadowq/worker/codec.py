@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -43,9 +44,16 @@ class Codec:
         return Codec, (self._name, self._annotation)
 
     def encode(self, value: object) -> tuple[bytes, Conversion | None]:
+        """A model's defaults are stored, since the worker's may differ. But they need not pass its validation."""
+        try:
+            return self._checked(value, _encode)
+        except BAD_VALUE:
+            return self._checked(value, _encode_sparse)
+
+    def _checked(self, value: object, encode: Callable[[object], bytes]) -> tuple[bytes, Conversion | None]:
         if isinstance(value[0] if isinstance(value, (list, tuple)) and value else value, Job):
             raise TypeError("a Job cannot be stored: use job.output for its result in a later step, or job.id")
-        data = _encode(value)
+        data = encode(value)
         if b"null" in data:
             _check_kept(plain := _plain(value), plain)
         decoded = self.decode(data)
@@ -55,7 +63,7 @@ class Codec:
             except BAD_VALUE:
                 if not conversion.is_of_time_zone:
                     raise TypeError(f"{self._name}{conversion.place} {conversion.text}") from None
-            if _encode(decoded) != data:
+            if encode(decoded) != data:
                 _check_kept(_plain(value), _plain(decoded))
         return data, conversion
 
@@ -88,9 +96,9 @@ def _check_kept(given: object, kept: object) -> None:
             _check_kept(*pair)
 
 
-def _dump_other(value: object) -> object:
+def _dump_other(value: object, *, sparse: bool = False) -> object:
     if is_pydantic(type(value)):
-        return dump(value)
+        return dump(value, sparse=sparse)
     raise TypeError(MISUSE if isinstance(value, Output) else f"the type {type(value).__name__} is unsupported")
 
 
@@ -100,5 +108,6 @@ def _load_other(kind: Any, stored: object) -> object:
 
 
 _encode = msgspec.json.Encoder(enc_hook=_dump_other).encode
+_encode_sparse = msgspec.json.Encoder(enc_hook=partial(_dump_other, sparse=True)).encode
 _decode_keys = msgspec.json.Decoder(float_hook=str).decode
 """Leaves fractions as text, because a Decimal can be too large for a float."""

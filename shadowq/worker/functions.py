@@ -9,6 +9,7 @@ may understand: neither while a newer one has declared the queue, nor while one 
 from __future__ import annotations
 
 import inspect
+import logging
 import re
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -18,12 +19,12 @@ from typing import Any, Generic, ParamSpec, Protocol, TypeVar, Unpack, overload
 from shadowq.client.backoff import Backoff
 from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX
 from shadowq.text.quoting import excerpt
-from shadowq.v1 import FUNCTION, FUNCTIONS, NO_RESULT
+from shadowq.v1 import DEPLOY_S_MAX, FUNCTION, FUNCTIONS, NO_RESULT
 from shadowq.v1.unique_keys import key_of_function
 from shadowq.worker.background_loop import Call
 from shadowq.worker.blocking import BlockingClient, run, run_async
 from shadowq.worker.client import Client, NewTask, Options, redrive_policy
-from shadowq.worker.handler import DEFAULT_BACKOFF, Handler, Mismatch, NotHere, check_function, check_range
+from shadowq.worker.handler import DEFAULT_BACKOFF, Decoding, Handler, Mismatch, NotHere, check_function, check_range
 from shadowq.worker.jobs import Job
 from shadowq.worker.queue_declarations import SCHEDULE_PREFIX, Declaration, names_in
 from shadowq.worker.serialization import Signature, json_text, read_body
@@ -32,13 +33,12 @@ from shadowq.worker.task import Fail, Task, Unstorable, text_of
 ATTEMPTS_DEFAULT = 5
 ATTEMPTS_MAX = 999
 """The queue allows one more: see Handler.is_exhausted."""
-DEPLOY_S_MAX = 3600
-"""For so long a call with an unknown function or parameter waits for a worker that has not started yet."""
 
 P = ParamSpec("P")
 R = TypeVar("R")
 D = TypeVar("D")
 
+log = logging.getLogger("shadowq.worker")
 _is_name = re.compile(r"[\w-]{1,70}", re.ASCII).fullmatch
 
 
@@ -51,6 +51,7 @@ class Submitter(Generic[P, R]):
     _signature: Signature
     _client: BlockingClient = field(default_factory=BlockingClient)
     _options: Options = field(default_factory=Options)
+    _key_is_shared: bool = False
 
     def using(
         self, *, client: BlockingClient | None = None, shared_key: str = "", **options: Unpack[Options]
@@ -61,13 +62,14 @@ class Submitter(Generic[P, R]):
         """
         if shared_key and "unique_key" in options:
             raise ValueError("give unique_key or shared_key, not both")
+        is_shared = bool(shared_key) or (self._key_is_shared and "unique_key" not in options)
         if shared_key:
             options["unique_key"] = shared_key
-        elif (key := options.get("unique_key")) and isinstance(key, str):
-            options["unique_key"] = key_of_function(self.name, key)
         if FUNCTION in options.get("metadata", {}):
             raise ValueError(f"the metadata entry {FUNCTION!r} is reserved: it holds the function's name")
-        return Submitter(self.name, self._queue, self._signature, client or self._client, self._options | options)
+        return Submitter(
+            self.name, self._queue, self._signature, client or self._client, self._options | options, is_shared
+        )
 
     def submit(self, /, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
         """Returns once the task is stored. Raises TypeError for bad arguments, and ClientError."""
@@ -84,6 +86,8 @@ class Submitter(Generic[P, R]):
     def _submission(self, args: Sequence[object], kwargs: Mapping[str, object]) -> Call[str]:
         body = self._signature.body(args, kwargs, self._queue.name, self._options.get("group", ""))
         task = NewTask(json_text(body), **self._options)
+        if (key := self._options.get("unique_key")) and not self._key_is_shared:
+            task.message.unique_key = key_of_function(self.name, task.message.group, key)
         task.message.metadata[FUNCTION] = self.name
         task.message.after.extend(body.parents)
         task.message.needs_results = bool(body.results)
@@ -106,19 +110,16 @@ class Function(Submitter[P, R], Generic[P, R, D]):
         """A handler's process finds it by importing its module."""
         return self._function.__qualname__
 
-    def _handle(self, task: Task, *, ignore_unknown_fields: bool = False) -> Any:
+    def _decoding(self, *, ignore_unknown_fields: bool) -> Decoding:
+        return Decoding(partial(self._decode, ignore_unknown_fields), inspect.iscoroutinefunction(self._function))
+
+    def _decode(self, ignore_unknown_fields: bool, task: Task) -> Callable[[Task], object]:
+        return partial(self._call, self._signature.arguments(task.body, ignore_unknown_fields=ignore_unknown_fields))
+
+    def _call(self, arguments: dict[str, Any], _: Task) -> object:
         function: Callable[..., object] = self._function
-        result = function(**self._signature.arguments(task.body, ignore_unknown_fields=ignore_unknown_fields))
+        result = function(**arguments)
         return self._awaited(result) if inspect.isawaitable(result) else self._result(result)
-
-    def _handle_known_fields(self, task: Task) -> Any:
-        return self._handle(task, ignore_unknown_fields=True)
-
-    async def _handle_async(self, task: Task) -> object:
-        return await self._handle(task)
-
-    async def _handle_known_fields_async(self, task: Task) -> object:
-        return await self._handle_known_fields(task)
 
     async def _awaited(self, result: Awaitable[object]) -> str | Unstorable:
         return self._result(await result)
@@ -148,6 +149,7 @@ class Queue:
         self._handlers: dict[str | bytes, Handler] = {}
         self._signatures: dict[str, Signature] = {}
         self._schedules: dict[str, str] = {}
+        self._ignoring_fields: set[str | bytes] = set()
 
     def task(
         self,
@@ -179,10 +181,9 @@ class Queue:
                 raise ValueError(f"queue {self.name} has a function {made.name} already: give one of them a name=")
             if cron:
                 self._schedule(made, cron, time_zone, overlap=overlap)
-            is_async = inspect.iscoroutinefunction(function)
             tolerant = replace(
                 self.fallback,
-                function=made._handle_known_fields_async if is_async else made._handle_known_fields,
+                function=made._decoding(ignore_unknown_fields=True),
                 timeout_s=timeout_s,
                 backoff=backoff,
                 attempts=attempts,
@@ -190,7 +191,7 @@ class Queue:
             )
             self._handlers[made.name] = replace(
                 tolerant,
-                function=made._handle_async if is_async else made._handle,
+                function=made._decoding(ignore_unknown_fields=False),
                 on_mismatch=partial(self._leave_to_newer, tolerant),
             )
             self._signatures[made.name] = made._signature
@@ -230,12 +231,18 @@ class Queue:
             raise NotHere(f"this worker lacks the function {excerpt(repr(name))} of queue {self.name}")
 
     async def _leave_to_newer(self, tolerant: Handler, mismatch: Mismatch, task: Task, client: Client) -> Handler:
-        """To the newest code, an unknown field is one that was removed."""
-        is_early = mismatch.other_parameters and _may_be_deploying(task)
+        """Newer code may not have started, or may differ only in its validators, which no declaration shows.
+
+        But a call of the wrong type is more likely a bug, and an unknown field one that was removed.
+        """
+        is_early = _may_be_deploying(task) and not (mismatch.is_of_type or mismatch.only_unknown_fields)
         if is_early or self._applied.is_outdated(await client.attributes(self.name)):
             raise NotHere(f"this worker does not understand a call on queue {self.name}: {mismatch}")
         if not mismatch.only_unknown_fields:
             raise mismatch
+        if (name := task.metadata[FUNCTION]) not in self._ignoring_fields:
+            self._ignoring_fields.add(name)
+            log.warning("%s. No newer worker has declared the queue, so such fields are ignored", mismatch)
         return tolerant
 
     async def _unknown(self, task: Task) -> None:

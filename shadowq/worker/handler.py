@@ -15,21 +15,32 @@ from shadowq.worker.task import Fail, Task
 DEFAULT_BACKOFF = Backoff()
 
 
-class NotHere(Exception):
-    """The task is for another worker, and loses no attempt."""
+class NotHere(BaseException):
+    """The task is for another worker, and loses no attempt. It is no error, so middleware does not catch it."""
 
 
 class Mismatch(Fail):
     """A well-formed call does not fit this worker's function, so another release may have submitted it.
 
     ``only_unknown_fields``: the function could run, but without some fields of its arguments.
-    ``other_parameters``: the call has an argument that the function lacks, or the other way round.
+    ``is_of_type``: a value is another kind of JSON than its annotation asks for, such as a string for a number.
     """
 
-    def __init__(self, text: str, *, only_unknown_fields: bool = False, other_parameters: bool = False) -> None:
+    def __init__(self, text: str, *, only_unknown_fields: bool = False, is_of_type: bool = False) -> None:
         super().__init__(text)
         self.only_unknown_fields = only_unknown_fields
-        self.other_parameters = other_parameters
+        self.is_of_type = is_of_type
+
+
+@dataclass(frozen=True)
+class Decoding:
+    """A handler's function in two steps. Hooks wrap only the second, so a call that is not understood reaches none."""
+
+    decode: Callable[[Task], Callable[[Task], Any]]
+    is_async: bool
+
+    def __call__(self, task: Task) -> Any:
+        return self.decode(task)(task)
 
 
 @dataclass(frozen=True)
@@ -50,7 +61,8 @@ class Handler:
 
     @cached_property
     def is_async(self) -> bool:
-        return inspect.iscoroutinefunction(self.function)
+        function = self.function
+        return function.is_async if isinstance(function, Decoding) else inspect.iscoroutinefunction(function)
 
     def is_exhausted(self, attempt: int, lost_attempts: int) -> bool:
         """A task that failed in its last attempt was given up then. So this one has lost an attempt to its workers.

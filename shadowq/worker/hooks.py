@@ -19,6 +19,7 @@ from weakref import WeakKeyDictionary
 
 from shadowq.protocol.errors import ConfigError
 from shadowq.worker.django_connections import AsyncConnections, closing_old_connections, django_connections
+from shadowq.worker.handler import Decoding
 from shadowq.worker.task import Task
 
 StartHook = Callable[[], object]
@@ -56,14 +57,21 @@ class Hooks:
             self._start(threading.current_thread())
 
     def call(self, handler: Callable[[Task], object], task: Task) -> object:
-        with closing_old_connections(), self._around(threading.current_thread(), task):
-            return handler(task)
+        with closing_old_connections():
+            call = self._prepared(threading.current_thread(), handler, task)
+            with self._around(task):
+                return call(task)
 
     async def call_async(self, handler: Callable[[Task], Awaitable[object]], task: Task) -> object:
         loop = asyncio.get_running_loop()
         async with _async_connections.setdefault(loop, AsyncConnections()).closing_old():
-            with self._around(loop, task):
-                return await handler(task)
+            call = self._prepared(loop, handler, task)
+            with self._around(task):
+                return await call(task)
+
+    def _prepared(self, place: object, handler: Callable[[Task], Any], task: Task) -> Callable[[Task], Any]:
+        self._start(place)
+        return handler.decode(task) if isinstance(handler, Decoding) else handler
 
     def _start(self, place: object) -> None:
         started = _started.setdefault(place, set())
@@ -72,8 +80,7 @@ class Hooks:
                 hook()
                 started.add((self.id, index))
 
-    def _around(self, place: object, task: Task) -> contextlib.ExitStack[Any]:
-        self._start(place)
+    def _around(self, task: Task) -> contextlib.ExitStack[Any]:
         with contextlib.ExitStack() as stack:
             for hook in self.around_task:
                 _enter(stack, contextlib.contextmanager(hook)(task))

@@ -38,11 +38,11 @@ def adapter_of(annotation: Any) -> Any:
     return adapter
 
 
-def dump(value: Any) -> Any:
-    """Raises TypeError, ValueError."""
+def dump(value: Any, *, sparse: bool = False) -> Any:
+    """``sparse``: without the defaults of unset fields. Raises TypeError, ValueError."""
     kind: Any = type(value) if is_pydantic(type(value)) else Any
     stored = adapter_of(kind).dump_python(value, mode="json", by_alias=False, round_trip=True, warnings=False)
-    return _completed(value, stored)
+    return _completed(value, stored, sparse)
 
 
 def load(adapter: Any, stored: object) -> Any:
@@ -60,29 +60,29 @@ def load(adapter: Any, stored: object) -> Any:
     return value
 
 
-def _completed(value: Any, stored: Any) -> Any:
+def _completed(value: Any, stored: Any, sparse: bool) -> Any:
     kind: Any = type(value)
     if hasattr(kind, "get_secret_value"):
-        return dump(value.get_secret_value())
+        return dump(value.get_secret_value(), sparse=sparse)
     if is_model(kind) and kind.__pydantic_root_model__:
-        return _completed(value.root, stored)
+        return _completed(value.root, stored, sparse)
     for key, part in list(parts_of(value, stored)):
-        stored[key] = _completed(part, stored[key])
+        stored[key] = _completed(part, stored[key], sparse)
     if is_model(kind) and isinstance(stored, dict):
         for name, field in kind.model_fields.items():
             part, is_set = vars(value).get(name, ABSENT), name in value.model_fields_set
-            if part is ABSENT or (not is_set and _can_be_left_out(part, field)):
+            if part is ABSENT or (sparse and not is_set and _can_be_left_out(part, field)):
                 stored.pop(name, None)
                 continue
             if name not in stored:
-                stored[name] = dump(part)
+                stored[name] = dump(part, sparse=sparse)
             if not is_set:
                 stored.setdefault(UNSET_KEY, []).append(name)
     return stored
 
 
 def _can_be_left_out(value: object, field: Any) -> bool:
-    """A default need not pass validation, so it is left out. But a literal can be what tells a union's members apart.
+    """A literal can be what tells a union's members apart.
 
     Factories other than those of empty collections, such as uuid4, would give the worker another value.
     """

@@ -15,7 +15,7 @@ ABSENT: Any = object()
 """The value of a field that a record does not have."""
 
 UNSET_KEY = "shadowq.unset"
-"""Lists the fields of a stored Pydantic model that have a generated value, and so are not in ``model_fields_set``."""
+"""Lists the fields of a stored Pydantic model that have their default, and so are not in ``model_fields_set``."""
 
 
 def is_model(kind: object) -> bool:

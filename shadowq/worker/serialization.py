@@ -9,6 +9,7 @@ import contextlib
 import hashlib
 import inspect
 import logging
+import re
 import sys
 import warnings
 from collections.abc import Callable, Mapping, Sequence
@@ -32,6 +33,7 @@ SHAPE_DIGITS = 12
 LOGGED_PLACES_MAX = 100
 """For each function. A recursive type has any number of places."""
 
+_is_wrong_type = re.compile(r"Expected `[^`]+`, got `").match
 _UNRESOLVED = "an annotation is needed at run time, but {}. Define or import it at module level, without TYPE_CHECKING"
 
 
@@ -128,9 +130,8 @@ class Signature:
         """Raises Mismatch, and a plain Fail if the text is no function call."""
         found, name = {}, ""
         given = read_body(text).arguments
-        binds = self._names.issuperset(given) and self._required.issubset(given)
         try:
-            if not binds:
+            if not (self._names.issuperset(given) and self._required.issubset(given)):
                 self._signature.bind(**given)  # says what is wrong, but is too slow for every task
             for name, data in given.items():
                 found[name] = self._codec(name).decode(data)
@@ -140,7 +141,7 @@ class Signature:
                     raise Mismatch(f"{self._name}(): argument {name}: {problem}", only_unknown_fields=True)
         except BAD_VALUE as error:
             raise Mismatch(
-                f"{self._name}(): {name and f'argument {name}: '}{error}", other_parameters=not binds
+                f"{self._name}(): {name and f'argument {name}: '}{error}", is_of_type=bool(_is_wrong_type(str(error)))
             ) from None
         return found
 

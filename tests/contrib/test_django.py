@@ -274,6 +274,15 @@ def test_what_is_no_task_is_neither_run_nor_lost(dev: ShadowQ, url: str, caplog:
     assert "StatusRetentionSeconds" in caplog.text
 
 
+@pytest.mark.parametrize("is_recent", [True, False])
+def test_an_unknown_argument_waits_for_a_newer_worker(is_recent: bool, caplog: pytest.LogCaptureFixture) -> None:
+    result = tasks.add.enqueue(1, 2, rounded=True)
+    with patch("shadowq.contrib.django.worker.DEPLOY_S_MAX", 3600 * is_recent), working():
+        wait_for(lambda: "goes back to default" in caplog.text if is_recent else finished(result), WAIT_S)
+    result.refresh()
+    assert (result.status, result.attempts) == (("READY", 0) if is_recent else ("FAILED", 1))
+
+
 def test_a_body_cannot_unpack_to_fill_the_workers_memory() -> None:
     body = Call("", "", ["x" * 2**24], {}, "default", 0, None, 0).body()
     with pytest.raises(ValueError, match="not a record"):

@@ -229,3 +229,17 @@ def test_the_largest_message_may_be_beyond_ascii(sqs: Any, admin: AdminClient) -
     queue, body = Queue(sqs), "\u044f" * 2**19
     admin.send_message(queue.name, "job", {"body": body})
     assert bodies(queue.receive()) == [body]
+
+
+def test_a_step_follows_its_parent_through_moves_and_copies(sqs: Any, messages: Messages) -> None:
+    shop, copies, parked = Queue(sqs, StatusRetentionSeconds=600), Queue(sqs, StatusRetentionSeconds=600), Queue(sqs)
+    ids = [shop.send("charge", name="charge"), shop.send("ship", after="charge")]
+    messages(f"copy {shop.name} --to {copies.name} --body ship")
+    for source, target in (shop, parked), (parked, shop):
+        messages(f"move {source.name} --all --to {target.name}")
+        wait_for(lambda target=target: len(messages(f"list {target.name}")["messages"]) == 2, 30)
+    for message_id in ids:
+        (received,) = shop.receive()
+        assert received["MessageId"] == message_id
+        sqs.delete_message(QueueUrl=shop.url, ReceiptHandle=received["ReceiptHandle"])
+    assert [one["state"] for one in messages(f"list {copies.name}")["messages"]] == ["blocked"]

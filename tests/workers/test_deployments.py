@@ -6,12 +6,13 @@ import asyncio
 import subprocess
 import sys
 from dataclasses import dataclass
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 import boto3
+import msgspec
 import pytest
 
-from shadowq import BlockingClient, Client, ClientError, TaskFailed, Worker, current_task
+from shadowq import BlockingClient, Client, ClientError, Fail, Retry, TaskFailed, Worker, current_task
 from shadowq_dev.testing import ShadowQ
 from tests.waiting import until
 from tests.workers.older_cluster import pretend_version
@@ -117,7 +118,25 @@ async def with_value(to: Address, by: Literal["post", "drone"] = "post") -> str:
 
 
 def release(function: Any) -> tuple[Worker, Any]:
+    """Its hook and its middleware replace every error, which must not hide that a call was not understood."""
     worker = Worker()
+
+    @worker.around_task
+    def translate(task: Any) -> Any:
+        try:
+            yield
+        except Exception:
+            raise Retry(30) from None
+
+    @worker.middleware
+    async def pass_on_only_failures(task: Any, call_next: Any) -> object:
+        try:
+            return await call_next(task)
+        except Fail:
+            raise
+        except Exception:
+            raise Retry(30) from None
+
     return worker, worker.queue("mails").task("mail", attempts=1)(function)
 
 
@@ -158,12 +177,28 @@ async def test_a_new_parameter_waits_an_hour_for_its_worker(shadowq: ShadowQ, is
             job.result()
 
 
-async def test_the_newest_worker_runs_a_call_with_a_removed_field() -> None:
+async def test_a_call_that_only_a_newer_validator_accepts_is_left_to_it(shadowq: ShadowQ) -> None:
+    def strict(count: Annotated[int, msgspec.Meta(le=10)]) -> int:
+        return count
+
+    def generous(count: Annotated[int, msgspec.Meta(le=99)]) -> int:
+        return count
+
+    (older, _), (newer, mail) = release(strict), release(generous)
+    job = mail.submit(50)
+    assert await older.drain() == []
+    shadowq.advance(60)
+    await newer.drain()
+    assert job.result() == 50
+
+
+async def test_the_newest_worker_runs_a_call_with_a_removed_field(caplog: pytest.LogCaptureFixture) -> None:
     (older, mail), (newer, _) = release(with_field), release(before)
     await older.drain()
     job = mail.submit(AddressWithFloor("a", 3))
     assert await newer.drain() == []
     assert job.result() == "Address(street='a')"
+    assert "lacks the field 'floor'. No newer worker" in caplog.text
 
 
 async def test_shutdowns_use_up_no_attempts(client: Client) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 import boto3
 import pytest
 
+from distribution_manager.queues.service import QueueService
 from shadowq import BlockingClient, Client, ResultUnavailable, Retry, Snooze, TaskFailed, Worker, current_task
 from shadowq_dev.testing import ShadowQ
 from tests.waiting import wait_for
@@ -32,6 +33,11 @@ def test_a_unique_key_is_any_text_and_belongs_to_its_function(name: str) -> None
     first = ids()
     assert (len(set(first)), ids()) == (3 * len(KEYS), first)
     assert [function.using(shared_key="order-1").submit().id for function in (charge, mail)] == [first[-len(KEYS)]] * 2
+
+
+def test_a_unique_key_belongs_to_its_group_in_a_fifo_queue_too() -> None:
+    mail = Worker().queue("q.fifo").task("mail")(lambda: None).using(unique_key="welcome")
+    assert mail.using(group="acme").submit().id != mail.using(group="globex").submit().id
 
 
 def test_sqs_and_grpc_agree_on_a_key_that_is_no_word() -> None:
@@ -136,6 +142,22 @@ def test_the_results_of_a_batch_fit_into_one_operation() -> None:
     assert [len(client.status("q", one).result) for one in ids] == [RESULT_BYTES] * 4 + [0]
 
 
+async def test_a_watch_fetches_large_results_a_few_at_a_time(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    jobs = [repeat.submit("x", 9000 * (place % 5 > 0)) for place in range(30)]
+    await app.drain()
+    describe, fetched = QueueService.describe, []
+
+    async def counting(*arguments: Any, **options: Any) -> Any:
+        found = await describe(*arguments, **options)
+        fetched.append(sum(len(one.result) > 9000 for one in found))
+        return found
+
+    monkeypatch.setattr(QueueService, "describe", counting)
+    found = {one.id: (len(one.result), one.reason) async for one in client.watch("results", *(job.id for job in jobs))}
+    assert found == {job.id: (2 + 9000 * (place % 5 > 0), "") for place, job in enumerate(jobs)}
+    assert (max(fetched), sum(fetched)) == (4, 24)
+
+
 # --- time ----------------------------------------------------------------------------------------------------------
 
 
@@ -216,3 +238,23 @@ async def test_periodic_runs_neither_overlap_nor_pile_up(shadowq: ShadowQ, name:
         assert len(shadowq.messages(name)) == 1
         await worker.drain()
         assert set(held) == {1}
+
+
+async def test_tasks_behind_one_that_snoozes_do_not_expire(shadowq: ShadowQ) -> None:
+    worker, snoozes, ran = Worker(), [6 * DAY_S], []
+
+    @worker.queue("q.fifo").task()
+    def step(number: int) -> None:
+        if snoozes:
+            worker.stop()
+            raise Snooze(snoozes.pop())
+        ran.append(number)
+
+    for number in 1, 2:
+        step.using(group="g", unique_key=str(number)).submit(number)
+    await worker.drain()
+    for _ in range(3):
+        shadowq.advance(3 * DAY_S)
+        BlockingClient().counts("q.fifo")
+    await worker.drain()
+    assert ran == [1, 2]

@@ -15,6 +15,7 @@ from pydantic import AliasPath, BaseModel, ConfigDict, Field, HttpUrl, RootModel
 
 from shadowq import ConversionWarning, Fail, Worker
 from shadowq.worker.handler import Mismatch
+from shadowq.worker.serialization import json_text
 from tests.workers.test_values import BERLIN, NONE, call, changed, delivered, echo_of, looks, signature_of
 
 
@@ -181,3 +182,10 @@ def test_other_values_do_not_import_pydantic():
         "one = Signature('f', lambda value: 0); one.body(([1],), {}); one.shape(); print('pydantic' in sys.modules)"
     )
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "False\n"
+
+
+def test_a_default_arrives_as_the_sender_had_it():
+    before, after = (pydantic.create_model("Bill", vat=(int, vat)) for vat in (19, 7))
+    body = json_text(signature_of(before).body((before(),), {}))
+    arrived = signature_of(after).arguments(body)["value"]
+    assert (arrived.vat, arrived.model_fields_set) == (19, set())

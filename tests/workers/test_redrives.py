@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime, timedelta
 from itertools import permutations
 from typing import Any
 
 import boto3
 import pytest
 
-from shadowq import BlockingClient, Job, TaskFailed, Worker
+from shadowq import BlockingClient, Job, Snooze, TaskFailed, Worker
 from shadowq_dev.testing import ShadowQ
 from tests.waiting import wait_for
 
@@ -20,6 +21,7 @@ ARN, DAY_S = "arn:aws:sqs:us-east-1:000000000000:", 86_400
 class Shop:
     def __init__(self, name: str = "shop", **options: Any) -> None:
         self.app, self.ran, self.broken = Worker(), [], {"charge"}
+        self.snoozes: list[float] = []
         self.queue = queue = self.app.queue(name, **options)
         self.dead = queue.declaration().dead_letter_queue
 
@@ -37,16 +39,18 @@ class Shop:
             self._run("ship", card)
             return paid
 
-        self._steps = charge, reserve, ship
+        self.steps = charge, reserve, ship
 
     def _run(self, step: str, card: str) -> None:
+        if self.snoozes:
+            raise Snooze(self.snoozes.pop())
         if step in self.broken or (step, card) == ("charge", "declined"):
             raise RuntimeError(f"{step} has failed")
         self.ran.append(f"{step} {card}")
 
     def place(self, card: str) -> list[Job[Any]]:
         options = {"group": card, "unique_key": card} if self.queue.name.endswith(".fifo") else {}
-        charge, reserve, ship = (step.using(**options) for step in self._steps)
+        charge, reserve, ship = (step.using(**options) for step in self.steps)
         paid = charge.submit(card)
         reserved = reserve.using(after=[paid.id]).submit(card)
         return [paid, reserved, ship.using(after=[reserved.id]).submit(card, paid.output)]
@@ -172,3 +176,89 @@ async def test_a_plain_queue_holds_steps_without_freeing_them(shadowq: ShadowQ) 
     redrive("parked", "shop")
     await shop.drain(shadowq, 3)
     assert (shipped.result(), shop.ran) == (20, ["charge good", "reserve good", "ship good"])
+
+
+async def test_a_step_waits_for_its_own_parent_although_that_name_was_reused(shadowq: ShadowQ) -> None:
+    shop = Shop()
+    charge, reserve, _ = shop.steps
+    shop.broken.clear()
+    for card in "declined", "good":
+        charge.using(name="charge").submit(card)
+        reserve.using(after=["charge"]).submit(card)
+    await shop.drain(shadowq, 2)
+    move(shop, reserve.job(shadowq.messages(shop.dead)[1]["MessageId"]))
+    await shop.drain(shadowq, 1)
+    redrive(shop.dead)
+    await shop.drain(shadowq, 2)
+    assert shop.ran == ["charge good", "reserve good"]
+
+
+async def test_a_fifo_queue_resumes_a_diamond(shadowq: ShadowQ) -> None:
+    shop = Shop("shop.fifo")
+    charge, reserve, ship = (step.using(group="g") for step in shop.steps)
+    paid = last = charge.using(unique_key="c").submit("good")
+    for key in "ab":
+        last = reserve.using(unique_key=key, after=[last.id]).submit("good")
+    shipped = ship.using(unique_key="s", after=[last.id]).submit("good", paid.output)
+    await shop.drain(shadowq, 4)
+    shop.broken.clear()
+    redrive(shop.dead)
+    await shop.drain(shadowq, 0)
+    assert shipped.result() == 20
+
+
+async def test_a_step_keeps_its_delay_and_its_deadline(shadowq: ShadowQ) -> None:
+    shop = Shop()
+    charge, reserve, _ = shop.steps
+    paid = charge.submit("good")
+    late = reserve.using(after=[paid.id], delay=30 * DAY_S).submit("late")
+    overdue = reserve.using(after=[paid.id], deadline=datetime.now(UTC) + timedelta(minutes=5)).submit("overdue")
+    await shop.drain(shadowq, 3)
+    shadowq.advance(3600)
+    shop.broken.clear()
+    redrive(shop.dead)
+    await shop.drain(shadowq, 1)
+    assert (late.status().state, overdue.status().reason) == ("delayed", "deadline")
+    redrive(shop.dead)  # a task that has missed its deadline comes back without it
+    await shop.drain(shadowq, 0)
+    shadowq.advance(30 * DAY_S)
+    await shop.drain(shadowq, 0)
+    assert shop.ran == ["charge good", "reserve overdue", "reserve late"]
+
+
+async def test_a_step_that_came_back_first_waits_for_a_parent_that_takes_long(shadowq: ShadowQ) -> None:
+    shop = Shop()
+    charge, reserve, _ = shop.steps
+    paid = charge.submit("good")
+    reserved = reserve.using(after=[paid.id]).submit("good")
+    await shop.drain(shadowq, 2)
+    move(shop, reserved)
+    assert reserved.status().reason == "dependencies, which must be redriven too"
+    move(shop, paid)
+    assert reserved.status().reason == "dependencies"
+    shop.broken.clear()
+    shop.snoozes = [10 * DAY_S]
+    for _ in range(4):
+        await shop.drain(shadowq, 0)
+        shadowq.advance(4 * DAY_S - 60)
+    assert shop.ran == ["charge good", "reserve good"]
+
+
+async def test_redriven_runs_of_a_periodic_function_do_not_overlap(shadowq: ShadowQ) -> None:
+    shop, running = Shop(), []
+
+    @shop.queue.task(cron="@hourly", overlap=False, attempts=1)
+    async def sync() -> None:
+        if shop.broken:
+            raise RuntimeError
+        running.append((await shop.app.client.counts("shop")).in_flight)
+
+    await shop.app.drain()
+    for runs in 1, 2, 3:
+        shadowq.advance(3600)
+        wait_for(lambda: shadowq.messages("shop"), 30)
+        await shop.drain(shadowq, runs)
+    shop.broken.clear()
+    redrive(shop.dead)
+    await shop.drain(shadowq, 0)
+    assert (len(running) >= 3, set(running)) == (True, {1})

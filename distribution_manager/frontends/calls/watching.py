@@ -17,15 +17,18 @@ from distribution_manager.frontends.calls.errors import CallError, Code, check_r
 from distribution_manager.queues.errors import InvalidMessageError
 from distribution_manager.queues.message_validation import check_references
 from distribution_manager.queues.results import Counts
+from distribution_manager.queues.shard_calls import batched
 from distribution_manager.request_log import shortened
 from shadowq.protocol.limits import ID_CHARACTERS_MAX
-from shadowq.protocol.tasks import Phase, Status
+from shadowq.protocol.tasks import RESULT_LEFT_OUT, Phase, Status
 from shadowq.v1 import WATCHED_MAX
 
 PAUSE_S_MIN = 0.02
 PAUSE_S_AFTER_CHANGE = 0.2
 PAUSE_S_MAX = 1.0
 PAUSE_GROWTH = 1.5
+LARGE_RESULTS_MAX = 4
+"""That a watch holds at a time: 1 MiB."""
 
 
 def check_name(field: str, text: str) -> None:
@@ -50,7 +53,7 @@ async def task_changes(
     told: dict[str, Status | None] = dict.fromkeys(tasks)
     pause_s = PAUSE_S_MIN
     while True:
-        for task, status in zip(list(told), await _statuses(caller, queue, list(told), group), strict=True):
+        async for task, status in _whole_statuses(caller, queue, list(told), group):
             if status is None or status != told[task]:
                 told[task], pause_s = status, min(pause_s, PAUSE_S_AFTER_CHANGE)
                 yield task, status
@@ -62,12 +65,29 @@ async def task_changes(
         pause_s = min(PAUSE_GROWTH * pause_s, PAUSE_S_MAX)
 
 
-async def _statuses(caller: Caller, name: str, tasks: list[str], group: str) -> list[Status | None]:
+async def _whole_statuses(
+    caller: Caller, queue: str, tasks: list[str], group: str
+) -> AsyncIterator[tuple[str, Status | None]]:
+    """Large results come last, a few at a time. So a client that reads slowly makes the manager hold only those."""
+    left_out = []
+    found = await _statuses(caller, queue, tasks, group, brief=len(tasks) > LARGE_RESULTS_MAX)
+    for task, status in zip(tasks, found, strict=True):
+        if status is not None and status.phase is Phase.DONE and status.reason == RESULT_LEFT_OUT:
+            left_out.append(task)
+        else:
+            yield task, status
+    for some in batched(left_out, LARGE_RESULTS_MAX):
+        for pair in zip(some, await _statuses(caller, queue, some, group, brief=False), strict=True):
+            yield pair
+
+
+async def _statuses(caller: Caller, name: str, tasks: list[str], group: str, *, brief: bool) -> list[Status | None]:
     with caller.call("GetQueueAttributes") as call:
         queue = await _open_for_statuses(call, name)
         if STATUS_RETENTION not in queue.attributes:
             raise CallError(Code.FAILED_PRECONDITION, f"Queue {name} keeps no statuses: set its {STATUS_RETENTION}.")
-        found = await caller.gate.queues.describe_many(queue, [(task, group) for task in tasks], caller.principal)
+        references = [(task, group) for task in tasks]
+        found = await caller.gate.queues.describe_many(queue, references, caller.principal, brief=brief)
         await _open_for_statuses(call, name)
         return found
 

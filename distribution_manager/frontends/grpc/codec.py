@@ -90,10 +90,10 @@ def content_of(task: pb.NewTask, sender_id: str, trace_header: str, queue: Queue
 
 
 def _deduplication_id(task: pb.NewTask, queue: QueueMetadata) -> str:
-    """SQS's hash of the body would take calls of two functions with equal arguments for one."""
+    """SQS's hash of the body would take calls of two functions or groups with equal arguments for one."""
     by_content = not task.unique_key and queue.attributes.get("ContentBasedDeduplication") == "true"
     if by_content and FUNCTION in task.metadata:
-        return stored_key(f"{task.metadata[FUNCTION]} {task.body}")
+        return stored_key(f"{task.metadata[FUNCTION]} {task.group} {task.body}")
     return stored_key(task.unique_key, with_commas=True)
 
 

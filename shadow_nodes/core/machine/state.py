@@ -29,6 +29,7 @@ from shadow_nodes.core.machine.ordering.fifo_round_robin import Turns
 from shadow_nodes.core.machine.ordering.order import Order
 from shadow_nodes.core.machine.ordering.standard import StandardOrder
 from shadow_nodes.core.machine.outbox import Accepted, Outbox
+from shadow_nodes.core.machine.tasks import resuming
 from shadow_nodes.core.machine.tasks.failure_attribute import with_failure
 from shadow_nodes.core.machine.tasks.fairness_and_rate_limits import ConsumerLoad
 from shadow_nodes.core.machine.tasks.task_index import Task, TaskIndex
@@ -49,7 +50,6 @@ from shadowq.protocol.commands import (
 from shadowq.protocol.errors import DamagedError
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.limits import DEDUPLICATION_WINDOW_MS, KIB, MOVED_PER_ENTRY_BYTES_MAX, RECEIVE_ATTEMPT_WINDOW_MS
-from shadowq.protocol.tasks import Phase, TaskOptions
 
 TICK_INTERVAL_MS = 60_000
 """At most one Tick per this time for ended deduplication records and idle sessions. Expired messages do not wait."""
@@ -94,8 +94,6 @@ class State:
     """Whether the results of the current entry leave this node. It changes only which contents are in memory."""
     looks: int = 0
     """At how many messages the current entry has looked, in order to evict some."""
-    redrive_began_unix_ms: int = 0
-    """Of the Redrive that is being applied."""
     dead_lettered: dict[int, int] = field(default_factory=dict)
     """For each receive of the current entry that made dead letters, by ``id``: the outbox number of the last."""
     sessions: Sessions = field(default_factory=Sessions)
@@ -212,23 +210,27 @@ class State:
         self.table.drop(message)
         self.order.drop_popped(message)
 
-    def move_popped_to_outbox(self, message: Message, target: str, *, redriven: bool = False) -> None:
+    def move_popped_to_outbox(
+        self, message: Message, target: str, *, redriven: bool = False, began_unix_ms: int = 0
+    ) -> None:
         """Moves a popped message into the outbox."""
-        outgoing = self.outbox_message(message, target, redriven=redriven)
+        outgoing = self.outbox_message(message, target, redriven=redriven, began_unix_ms=began_unix_ms)
         self.drop_popped(message)
         self.outbox.put(outgoing, self.settings.fifo)
 
-    def redrive(self, message: Message, target: str) -> None:
+    def redrive(self, message: Message, target: str, began_unix_ms: int = 0) -> None:
         """Moves a message that was not popped into the outbox."""
-        outgoing = self.outbox_message(message, target, redriven=True)
+        outgoing = self.outbox_message(message, target, redriven=True, began_unix_ms=began_unix_ms)
         self.drop(message)
         self.outbox.put(outgoing, self.settings.fifo)
         self.order.outbox_changed(outgoing.content.group_id, self.now_ms)
 
-    def outbox_message(self, message: Message, target: str, *, redriven: bool, failure: str = "") -> OutboxMessage:
+    def outbox_message(
+        self, message: Message, target: str, *, redriven: bool, failure: str = "", began_unix_ms: int = 0
+    ) -> OutboxMessage:
         """The caller puts it into the outbox. A large one may use up the entry's budget.
 
-        ``failure``: for a dead letter's attribute. A redriven message loses that.
+        ``failure``: for a dead letter's attribute. A redriven message loses that. ``began_unix_ms``: see Redrive.
         """
         self.moved_bytes += message.size_bytes + len(failure)
         if self.has_moved_enough:
@@ -239,7 +241,7 @@ class State:
         told = failure if failure or (redriven and self.version >= versions.TASK_FAILURES) else None
         change = partial(_outgoing, failure=told, deduplication_id=deduplication_id, lasting=newer and redriven)
         if self.version >= versions.RESUMED_WORKFLOWS:
-            change = partial(change, unmet=self._unmet_rule(message))
+            change = partial(change, resume=self._resuming(message, began_unix_ms))
         content = self._content_or_reference(message, change)
         # a new dead letter comes from this queue; the owner adds the name when it delivers the message
         source = message.source or "" if redriven else ""
@@ -258,15 +260,10 @@ class State:
             past.first_received_ms,
         )
 
-    def _unmet_rule(self, message: Message) -> Callable[[TaskOptions], int]:
-        """Gives ``unmet_unix_ms`` as the message leaves. Its options may be on disk, and be read later."""
-        unix_ms, began_ms = self.now_ms + self.unix_offset_ms, self.redrive_began_unix_ms
+    def _resuming(self, message: Message, began_unix_ms: int) -> resuming.Change:
         if type(message) is Task and not message.source and self.settings.rules.status_ms:
-            unmet_ms = unix_ms if message.phase is Phase.BLOCKED else 0
-            return lambda _: unmet_ms
-        # version 4 has not marked its dead letters, but one that was received had met its dependencies
-        unmarked_ms = (began_ms or unix_ms) if message.source and message.past is None else 0
-        return lambda options: max(options.unmet_unix_ms, began_ms) if options.unmet_unix_ms else unmarked_ms
+            return resuming.from_own_queue(self.index, message, self.now_ms, self.unix_offset_ms)
+        return resuming.from_other_queue(message, began_unix_ms or self.now_ms + self.unix_offset_ms)
 
     @property
     def has_moved_enough(self) -> bool:
@@ -371,13 +368,14 @@ def _outgoing(
     deduplication_id: str,
     lasting: bool,
     failure: str | None,
-    unmet: Callable[[TaskOptions], int] | None = None,
+    resume: resuming.Change | None = None,
 ) -> Content:
     """The content as it goes to another queue."""
-    if unmet is not None and content.task is not None and content.task.after:
-        content = replace(content, task=replace(content.task, unmet_unix_ms=unmet(content.task)))
     if deduplication_id:
         content = replace(content, deduplication_id=deduplication_id)
-    if lasting and content.task is not None:
+    if resume is not None and content.task is not None:
+        options = resume(content.task)
+        content = replace(content, task=resuming.redriven(options) if lasting else options)
+    elif lasting and content.task is not None:
         content = replace(content, task=content.task.lasting())
     return content if failure is None else with_failure(content, failure)

@@ -10,6 +10,7 @@ A task that may have crashed earlier workers runs alone.
 from __future__ import annotations
 
 import contextlib
+import inspect
 import logging
 import threading
 import time
@@ -31,7 +32,7 @@ from shadowq.contrib.lease_renewal import LeaseRenewer
 from shadowq.contrib.multi_queue_poll import Inbox, Subscription
 from shadowq.contrib.queues import Delivery
 from shadowq.contrib.sqs_client import NoSuchQueueError, ThrottledError, UnavailableError
-from shadowq.v1 import ERROR_BYTES_MAX, TEXT_BYTES_MAX
+from shadowq.v1 import DEPLOY_S_MAX, ERROR_BYTES_MAX, TEXT_BYTES_MAX
 from shadowq.v1.texts import fitted
 
 UNKNOWN_TASK_PAUSE_S: Final = 60
@@ -96,6 +97,7 @@ class Worker:
     def _attempt(self, delivery: Delivery) -> None:
         call = decode(delivery.body, Call)
         task = self._backend.task_of(call)
+        _leave_to_newer(task, call)
         if saved := delivery.attributes.get("shadowq.progress"):
             call = replace(call, attempts=decode(saved, Call).attempts)
         lost, attempts_max = len(call.attempts), self._backend.attempts_max
@@ -170,3 +172,10 @@ class Worker:
         self._leases.finish(delivery, result, without_value if len(result.encode()) > TEXT_BYTES_MAX else None)
         self._leases.flush()  # before the next task, which may kill the process
         signals.task_finished.send_robust(type(self._backend), task_result=self._backend.result_of(task, call, outcome))
+
+
+def _leave_to_newer(task: Any, call: Call) -> None:
+    """Raises TypeError for a recent call with an argument that the task lacks. An older one runs, and fails."""
+    if time.time() < max(call.enqueued, call.run_after or 0) + DEPLOY_S_MAX:
+        context = [None] if task.takes_context else []
+        inspect.signature(task.func, follow_wrapped=False).bind_partial(*context, *call.args, **call.kwargs)

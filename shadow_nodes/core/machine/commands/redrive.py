@@ -24,14 +24,6 @@ def redrive(state: State, command: Redrive) -> Redriven:
     ``Redriven.remaining`` is 0 once a later Redrive of the task could move nothing more. If it is not 0 although
     nothing was moved, the task has to wait for outbox messages to be settled, or for messages in flight.
     """
-    state.redrive_began_unix_ms = command.began_unix_ms
-    try:
-        return _redrive(state, command)
-    finally:
-        state.redrive_began_unix_ms = 0
-
-
-def _redrive(state: State, command: Redrive) -> Redriven:
     if state.task_mode:
         return _redrive_tasks(state, command)
     if command.target:
@@ -71,7 +63,7 @@ def _redrive_all(state: State, command: Redrive) -> tuple[int, bool]:
         if message.sent_ms <= horizon_ms:
             state.drop_popped(message)
         else:
-            state.move_popped_to_outbox(message, command.target, redriven=True)
+            state.move_popped_to_outbox(message, command.target, redriven=True, began_unix_ms=command.began_unix_ms)
             count += 1
     order.finish(now_ms)
     return count, exhausted
@@ -89,7 +81,7 @@ def _redrive_to_sources(state: State, command: Redrive) -> tuple[int, bool, int]
             return count, False, through
         through = message.key
         if order.may_return_to_source(message, now_ms):
-            count += _return_to_source(state, message)
+            count += _return_to_source(state, message, command)
     if state.settings.fifo and state.table.dead_letters_count:
         return count, True, through  # those of the tail may not overtake them
     while state.tail.dead_letters and count < command.max_messages and state.budget:
@@ -97,18 +89,18 @@ def _redrive_to_sources(state: State, command: Redrive) -> tuple[int, bool, int]
         if dead_letter is None:
             state.budget -= 1
         else:
-            count += _return_to_source(state, dead_letter)
+            count += _return_to_source(state, dead_letter, command)
     return count, not state.tail.dead_letters, through or 1  # 0 would tell the task that it has to wait
 
 
-def _return_to_source(state: State, message: Message) -> bool:
+def _return_to_source(state: State, message: Message, command: Redrive) -> bool:
     """Moves a dead letter into the outbox. Returns False if it has expired, and is deleted instead."""
     assert message.source, "only dead letters have a source"
     state.budget -= 1
     if message.sent_ms <= state.now_ms - state.settings.retention_ms:
         state.drop(message)
         return False
-    state.redrive(message, message.source)
+    state.redrive(message, message.source, command.began_unix_ms)
     return True
 
 
@@ -126,9 +118,10 @@ def _redrive_tasks(state: State, command: Redrive) -> Redriven:
         state.budget -= 1
         target = command.target or task.source
         if retention.is_over(state, task):
-            retention.expire(state, task)
+            retention.review(state, task)
         elif target and task.phase is Phase.READY and not _would_overtake(state, task, command):
-            state.outbox.put(state.outbox_message(task, target, redriven=True), state.settings.fifo)
+            outgoing = state.outbox_message(task, target, redriven=True, began_unix_ms=command.began_unix_ms)
+            state.outbox.put(outgoing, state.settings.fifo)
             completion.end(state, task, Phase.MOVED)
             count += 1
     return Redriven(count, _visible(state), through or 1)  # 0 would say that the end was reached

@@ -10,7 +10,7 @@ from shadow_nodes.core.machine import dead_letters, fan_out
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import bridge_loans, ended_tasks, priority_lanes
 from shadow_nodes.core.machine.tasks.status import look_up, status_of
-from shadow_nodes.core.machine.tasks.task_index import Task
+from shadow_nodes.core.machine.tasks.task_index import Task, is_placeholder
 from shadowq.protocol import versions
 from shadowq.protocol.commands import Cancel, Items, Refusal
 from shadowq.protocol.tasks import Action, Phase, Status, releases_dependents
@@ -72,5 +72,5 @@ def _tell_others(state: State, task: Task, status: Status) -> None:
     if index.dependents.count and not bridge_loans.has_left(status):
         failure = "" if releases_dependents(status) else f"dependency {task.name or task.id}: {status.phase.text}"
         for key in filter(index.has_dependents, index.keys_awaiting(task)):
-            index.releases.put((bool(failure), key), failure if key >= 0 else f"{task.id} {failure}")
+            index.releases.put((bool(failure), key), f"{task.id} {failure}" if is_placeholder(key) else failure)
     ended_tasks.keep(state, status)

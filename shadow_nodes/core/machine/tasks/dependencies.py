@@ -2,17 +2,17 @@
 
 Model: names and ids are looked up once, when the whole batch has arrived. A task that ends is listed in ``releases``,
 and its dependents learn of that one at a time: there may be millions.
-A task that left a queue before its dependencies were met brings them along when it is redriven. They may come after it,
-so it waits for those that are still dead letters, or unknown. It fails if one has failed again since the redrive began.
+A redriven task brings its unmet dependencies along (resuming.py). They may come after it, so it waits for those that
+are still dead letters, or unknown. It fails if one has failed again since the redrive began.
 Invariant: a task is BLOCKED exactly while it ``waits_for`` others. Only names within one batch can point to a later
-task, and managers refuse a batch with a cycle. A placeholder may never end, but it stops no retention period.
+task, and managers refuse a batch with a cycle. Placeholders may form one, which the retention period ends.
 """
 
 from __future__ import annotations
 
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import bridge_loans, completion, priority_lanes, retention, status
-from shadow_nodes.core.machine.tasks.task_index import Task, placeholder
+from shadow_nodes.core.machine.tasks.task_index import Parents, Task, is_placeholder, placeholder
 from shadowq.protocol import versions
 from shadowq.protocol.tasks import Action, Phase, Status, TaskOptions, releases_dependents
 
@@ -22,18 +22,19 @@ Batch = list[tuple[Task, TaskOptions]]
 
 def link(state: State, batch: Batch) -> None:
     for task, options in batch:
-        failure = ""
+        failure, ids = "", []
         for reference in options.after:
             other = status.look_up(state, reference, task.group_id)
             if other is not None and (other.group_id != task.group_id or _is_guessed(reference, task, other)):
                 other = None
+            ids.append(reference if other is None else other.id if isinstance(other, Task) else other.message_id)
             if other is not None and state.version >= versions.RESUMED_WORKFLOWS:
-                state.index.readers.put((other.id if isinstance(other, Task) else other.message_id, task.id), True)
+                state.index.readers.put((ids[-1], task.id), True)
             if options.unmet_unix_ms and _comes_later(other, task, options.unmet_unix_ms):
                 if state.settings.fifo:  # it would hold up the task that it waits for
                     failure = f"dependency {reference}: not redriven first"
                 else:
-                    _wait_for(state, task, placeholder(task.group_id, reference))
+                    _wait_for(state, task, placeholder(task.group_id, ids[-1]))
             elif other is None:
                 failure = f"dependency {reference}: missing"
             elif isinstance(other, Task):
@@ -42,6 +43,8 @@ def link(state: State, batch: Batch) -> None:
                 task.waits_for += (bridge_loans.KEY_OF_LEFT_TASK,)
             elif not releases_dependents(other):
                 failure = f"dependency {reference}: {other.phase.text}"
+        if state.version >= versions.RESUMED_WORKFLOWS:
+            state.index.parents.put(task.key, Parents(tuple(ids)))
         _go_on(state, task, failure)
 
 
@@ -75,7 +78,7 @@ def release_one(state: State) -> None:
     index.dependents.pop(edge)
     task = index.tasks[edge[1]]
     task.waits_for = tuple(other for other in task.waits_for if other != key)
-    if key < 0:  # only now is it known which task the placeholder stood for
+    if is_placeholder(key):  # only now is it known which task the placeholder stood for
         message_id, _, failure = failure.partition(" ")
         if index.ended.get(message_id) is not None:
             index.readers.put((message_id, task.id), True)
@@ -84,6 +87,11 @@ def release_one(state: State) -> None:
 
 def _go_on(state: State, task: Task, failure: str) -> None:
     action = state.settings.rules.on_failed_dependency
+    if state.settings.fifo and (parents := state.index.parents.get(task.key)) is not None:
+        failure = parents.failure or failure
+        if failure and task.waits_for:  # its dead letter has to follow theirs, since a redrive keeps the order
+            state.index.parents.put(task.key, Parents(parents.ids, failure))
+            failure = ""
     if failure and action is not Action.RUN:
         completion.fail(state, task, action, Phase.DROPPED, failure)
     elif task.waits_for:

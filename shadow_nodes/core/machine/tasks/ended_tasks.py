@@ -42,8 +42,8 @@ def keep(state: State, status: Status) -> None:
     _put(state, since_ms, status)
 
 
-def expire(state: State, timer: tuple[int, str]) -> None:
-    """One step: it forgets one reader or the status, or it postpones the timer."""
+def review(state: State, timer: tuple[int, str]) -> None:
+    """The timer is due. In one step, it forgets one reader or the status, or it postpones the timer."""
     index, message_id = state.index, timer[1]
     since_ms, status = index.ended[message_id]
     if state.version >= versions.RESUMED_WORKFLOWS and (key := index.keys.get(message_id)) is not None:

@@ -8,6 +8,8 @@ Invariant: in a FIFO queue, each group's tasks are older than its other messages
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.machine.backlog.message import FRESH, Message
 from shadow_nodes.core.machine.state import State
@@ -113,10 +115,22 @@ def adopt_visible(state: State) -> None:
 
 
 def _options_of(state: State, message: Message) -> TaskOptions:
-    """A dead letter asks nothing of its dead-letter queue. Nor does a message from before task mode."""
+    """A dead letter asks nothing of its dead-letter queue. Nor does a message from before task mode.
+
+    A queue without statuses only holds a task that has unmet dependencies: see resuming.py.
+    """
     if message.source or message.key < state.index.first_key:
         return NO_OPTIONS
-    return state.table.content(message).task or NO_OPTIONS
+    options = state.table.content(message).task or NO_OPTIONS
+    if state.settings.rules.status_ms:
+        return _behind_holder(state, message, options) if is_exclusive(state, options.unique_key) else options
+    return options.lasting() if options.unmet_unix_ms else options
+
+
+def _behind_holder(state: State, message: Message, options: TaskOptions) -> TaskOptions:
+    """Only a redriven task can arrive while its key is taken. It waits for the holder, and takes the key over."""
+    holder = holder_of_unique_key(state, Content("", group_id=message.group_id, task=options))
+    return options if holder is None else replace(options, after=(*options.after, message_id(*holder[1])))
 
 
 def _make_task(state: State, message: Message, batch: dependencies.Batch) -> None:
@@ -135,7 +149,7 @@ def _make_task(state: State, message: Message, batch: dependencies.Batch) -> Non
         task.due_ms, task.delivery = max(task.due_ms, delivery.until_ms), FRESH
     if not state.settings.fifo:
         task.rank = task.since_ms - (options.priority - PRIORITY_NORMAL) * rules.advantage_ms
-    if options.after and (rules.status_ms or not options.unmet_unix_ms):  # other queues only hold a redriven task
+    if options.after:
         batch.append((task, options))
     elif task.delivery.until_ms > state.now_ms:
         task.phase = Phase.IN_FLIGHT

@@ -34,6 +34,8 @@ def move(state: State, task: Task, phase: Phase, delivery: Delivery | None = Non
     """Gives the task another phase, and perhaps another delivery."""
     group = group_of(state, task.group_id)
     _leave(state, task, group)
+    if task.phase is Phase.BLOCKED and phase is not Phase.BLOCKED:
+        state.index.parents.pop(task.key)
     task.phase, task.delivery = phase, delivery or task.delivery
     _enter(state, task, group)
     arrange(state, group)
@@ -51,6 +53,8 @@ def remove(state: State, task: Task) -> None:
     group = group_of(state, task.group_id)
     _leave(state, task, group)
     state.index.tasks.pop(task.key)
+    if task.phase is Phase.BLOCKED:
+        state.index.parents.pop(task.key)
     if state.settings.fifo:
         state.index.lanes.pop((group.id, task.rank, task.key))
     arrange(state, group)

@@ -2,7 +2,7 @@
 
 Model: the period bounds how long a task waits for a consumer. It does not end while the task runs, or waits for its
 retry or for another task: it is moved on instead. Other messages expire as in SQS.
-Invariant: no task is kept for ever unless its worker asks for that, since tasks wait only for earlier ones.
+Invariant: no task is kept for ever unless its worker asks for that, since no cycle of tasks moves a period on.
 """
 
 from __future__ import annotations
@@ -22,22 +22,24 @@ def is_over(state: State, task: Task) -> bool:
 
 def is_spared(state: State, task: Task) -> bool:
     """Whether the end of its period would not end it now."""
-    return _has_new_rules(state, task) and (_is_running(state, task) or _waits_for_live_task(state, task))
+    return _later_beginning_ms(state, task) is not None
+
+
+def review(state: State, task: Task) -> None:
+    """Its period is over. Afterwards the task has ended, or its period is not over any more."""
+    if (since_ms := _later_beginning_ms(state, task)) is None:
+        expire(state, task)
+    else:
+        _begin_at(state, task, since_ms)
 
 
 def expire(state: State, task: Task) -> None:
-    """Its period is over. Afterwards the task has ended, or its period is not over any more."""
-    is_task = _has_new_rules(state, task)
-    if is_task and _is_running(state, task):
-        _begin_at(state, task, task.delivery.until_ms - state.settings.retention_ms)
-    elif is_task and _waits_for_live_task(state, task):
-        _begin_at(state, task, state.now_ms)
-    elif task.phase is Phase.BLOCKED and state.version >= versions.TASK_FAILURES:
+    if task.phase is Phase.BLOCKED and state.version >= versions.TASK_FAILURES:
         drops = state.settings.rules.on_failed_dependency is Action.DROP
         action = Action.DROP if drops else Action.DEAD_LETTER
         completion.fail(state, task, action, Phase.EXPIRED, dead_letters.NEVER_RELEASED)
     else:
-        action = Action.DEAD_LETTER if is_task else Action.DROP
+        action = Action.DEAD_LETTER if _has_new_rules(state, task) else Action.DROP
         completion.fail(state, task, action, Phase.EXPIRED, dead_letters.EXPIRED)
 
 
@@ -63,12 +65,25 @@ def _has_new_rules(state: State, task: Task) -> bool:
     return is_task and state.version >= versions.TASK_RETENTION and not task.is_withheld(state.now_ms)
 
 
-def _is_running(state: State, task: Task) -> bool:
-    return task.phase is Phase.IN_FLIGHT and task.delivery.until_ms > state.now_ms
+def _later_beginning_ms(state: State, task: Task) -> int | None:
+    """None if the task waits only for a consumer, or for what may never come."""
+    if not _has_new_rules(state, task):
+        return None
+    if task.phase is Phase.IN_FLIGHT and task.delivery.until_ms > state.now_ms:
+        return task.delivery.until_ms - state.settings.retention_ms
+    if any(_may_release(state, key) for key in task.waits_for) or _has_active_parent(state, task):
+        return state.now_ms
+    if state.settings.fifo:  # it lasts as long as the task that holds it up
+        head = state.index.tasks[state.index.groups[task.group_id].head]
+        return None if is_over(state, head) else head.since_ms
+    return None
 
 
-def _waits_for_live_task(state: State, task: Task) -> bool:
-    return any(_may_release(state, key) for key in task.waits_for)
+def _has_active_parent(state: State, task: Task) -> bool:
+    """It may have come back behind a placeholder. One that is blocked itself could be part of a cycle."""
+    index, parents = state.index, state.index.parents.get(task.key)
+    keys = map(index.keys.get, () if parents is None else parents.ids)
+    return any(key is not None and index.tasks[key].phase is not Phase.BLOCKED for key in keys)
 
 
 def _may_release(state: State, key: int) -> bool:

@@ -6,9 +6,9 @@ from msgspec.structs import replace
 
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import failures, priority_lanes
-from shadow_nodes.core.machine.tasks.task_index import Task
+from shadow_nodes.core.machine.tasks.task_index import Task, placeholder
 from shadowq.protocol.commands import Describe, Statuses
-from shadowq.protocol.tasks import Phase, Status
+from shadowq.protocol.tasks import RESULT_LEFT_OUT, Phase, Status
 
 
 def look_up(state: State, reference: str, group_id: str) -> Task | Status | None:
@@ -28,7 +28,11 @@ def describe(state: State, command: Describe) -> Statuses:
     state.sessions.has_large_results = True
     found = [look_up(state, *reference) for reference in command.references]
     statuses = [_present_status(state, one) if isinstance(one, Task) else one for one in found]
-    return Statuses([one and replace(one, result_apart=0) for one in statuses] if command.brief else statuses)
+    return Statuses(list(map(_brief, statuses)) if command.brief else statuses)
+
+
+def _brief(status: Status | None) -> Status | None:
+    return replace(status, reason=RESULT_LEFT_OUT, result_apart=0) if status and status.result_apart else status
 
 
 def status_of(state: State, task: Task, phase: Phase, reason: str, time_ms: int, *, result: str = "") -> Status:
@@ -56,13 +60,19 @@ def _present_status(state: State, task: Task) -> Status:
             reason, until_ms = "", task.delivery.until_ms
         case Phase.DELAYED:
             reason, until_ms = "backoff" if task.delivery.number else "", task.due_ms
-        case Phase.BLOCKED if min(task.waits_for, default=0) < 0:
+        case Phase.BLOCKED if _lacks_a_parent(state, task):
             reason, until_ms = "dependencies, which must be redriven too", 0
         case Phase.BLOCKED:
             reason, until_ms = "dependencies", 0
         case _:
             reason, until_ms = _what_it_waits_for(state, task), 0
     return status_of(state, task, task.phase, reason, until_ms)
+
+
+def _lacks_a_parent(state: State, task: Task) -> bool:
+    parents = state.index.parents.get(task.key)
+    absent = (one for one in (parents.ids if parents else ()) if state.index.keys.get(one) is None)
+    return any(placeholder(task.group_id, one) in task.waits_for for one in absent)
 
 
 def _what_it_waits_for(state: State, task: Task) -> str:

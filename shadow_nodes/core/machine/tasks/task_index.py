@@ -17,6 +17,7 @@ from shadow_nodes.core.machine.checkpoints.rows import IndexRow, Kind, RowReader
 from shadow_nodes.core.machine.tasks.fairness_and_rate_limits import ConsumerLoad
 from shadowq.protocol.damage import WITHHELD_MS
 from shadowq.protocol.tasks import Failure, Phase, Status
+from shadowq.protocol.value import Value
 
 TEXTS_PER_PAGE_MAX = 16
 """Progress and results are long."""
@@ -73,6 +74,20 @@ class Task(Message):
 def placeholder(group_id: str, reference: str) -> int:
     """Stands for the key of whichever task of this id or name ends next. It is negative, unlike all keys."""
     return -1 - int.from_bytes(sha256(f"{group_id} {reference}".encode()).digest()[:8]) // 4
+
+
+def is_placeholder(key: int) -> bool:
+    return key < 0
+
+
+class Parents(Value, frozen=True):
+    """The dependencies of a blocked task. ``ids``: a name stays only if it was unknown.
+
+    ``failure``: in a FIFO queue, how the first of them has failed.
+    """
+
+    ids: tuple[str, ...]
+    failure: str = ""
 
 
 class Group(msgspec.Struct, array_like=True, gc=False):
@@ -143,6 +158,7 @@ class TaskIndex:
         """(id of a task, id of one that depends on it). Unlike ``dependents``, these outlast both tasks."""
         self.results = self._tree(Page[str, int])
         """The page of each large result, by message id."""
+        self.parents = self._tree(Page[int, Parents], items_max=TEXTS_PER_PAGE_MAX)
 
         for tree, (root, count) in zip(self.trees, stored.trees, strict=False):
             tree.root, tree.count = root, count
@@ -160,7 +176,7 @@ class TaskIndex:
 
     def keys_awaiting(self, task: Task) -> list[int]:
         """Under these keys, others may wait for the task."""
-        if (first := self.dependents.first()) is None or first[0] >= 0:
+        if (first := self.dependents.first()) is None or not is_placeholder(first[0]):
             return [task.key]
         return [task.key, *(placeholder(task.group_id, one) for one in (task.id, task.name) if one)]
 

@@ -64,7 +64,7 @@ def before_entry(state: State, entry: Entry) -> None:
         index.unique.pop(index.unique_timers[timer])
         index.unique_timers.pop(timer)
     for ended in _due(index.ended_timers, now_ms - state.settings.rules.status_ms, budget):
-        ended_tasks.expire(state, ended)
+        ended_tasks.review(state, ended)
     if not _outbox_is_full(state):
         for _, key in _due(index.deadlines, now_ms, budget):
             if state.has_moved_enough:
@@ -73,7 +73,7 @@ def before_entry(state: State, entry: Entry) -> None:
         for _, key in _due(index.ages, now_ms - state.settings.retention_ms, budget):
             if state.has_moved_enough:
                 break
-            retention.expire(state, index.tasks[key])
+            retention.review(state, index.tasks[key])
 
 
 def after_entry(state: State, entry: Entry) -> None:

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from distribution_manager.core.queue_config.queue_attributes import redrive_policy
 from distribution_manager.core.queue_config.shard_layout import conflict
 from distribution_manager.queues.task_attribute_validation import check_combination
+from shadowq.protocol.versions import NEWEST
 from shadowq_tools.backup.new_records import renamed
 from tests.cluster.virtual_cluster import World
 
@@ -28,6 +29,6 @@ POLICY = json.dumps({"deadLetterTargetArn": "arn:aws:sqs:us-east-1:000000000000:
 )
 def test_it_keeps_its_failed_tasks_and_can_be_changed(attributes: dict[str, str], policy: object) -> None:
     queue = renamed(replace(World().queue, attributes=attributes | {"RedrivePolicy": POLICY}), {"q": "old"})
-    check_combination(queue.name, queue.attributes, 0)
+    check_combination(queue.name, queue.attributes, 0, NEWEST)
     assert conflict(queue) == ""
     assert redrive_policy(queue.attributes.get("RedrivePolicy", "")) == policy

@@ -86,7 +86,7 @@ def test_a_large_result_survives_a_restart_and_leaves_with_its_status() -> None:
         assert not [kind for kind, _ in shard.store.rows if kind == Kind.INDEX_PAGE]
 
 
-def deliver(source: Shard, target: Shard, **changes: Any) -> None:
+def deliver(source: Shard, target: Shard, /, **changes: Any) -> None:
     messages = [replace(one, **changes) for one in source.machine.outbox(0, 100)]
     target.do(Accept(str(id(source)), messages))
     source.do(Settle(messages[-1].number))
@@ -107,6 +107,7 @@ def test_dead_letters_of_version_4_keep_only_the_dependencies_that_they_had_not_
 
     dead.do(Redrive("redrive", 10))
     deliver(dead, shop, resumes=True)
-    assert bodies(reserve := shop.do(Receive(10))) == ["reserve"]
+    reserve = shop.do(Receive(10))
+    assert bodies(reserve) == ["reserve"]
     shop.do(Delete(handles(reserve)))
     assert bodies(shop.do(Receive(10))) == ["ship"]
