@@ -245,8 +245,22 @@ _WORKFLOW_FAULTS = (
 )
 """Against the rules of version 5, which half of the seeds meet."""
 
+_SCRIPTS = {
+    "dead letters: a release renews no period": "test_a_release_renews_a_retention_period",
+    "dead letters: a retry renews no period": "test_which_retries_renew_a_retention_period",
+    "dead letters: a long delay renews no period": "test_which_retries_renew_a_retention_period",
+    "expiry: every retry renews the period": "test_which_retries_renew_a_retention_period",
+    "status: a task waits for what has failed again": "test_a_redriven_task_fails_if_its_dependency_has_failed_again",
+}
+"""Few seeds show these."""
+
+
+def _test_of(name: str) -> str:
+    return f"test_task_rules.py::{_SCRIPTS[name]}" if name in _SCRIPTS else ""
+
+
 TASK_MUTATIONS = tuple(
-    Mutation(f"tasks, {group}{name}", path, before, after, "tasks")
+    Mutation(f"tasks, {group}{name}", path, before, after, "tasks", test=_test_of(name))
     for group, faults in (("", _FAULTS), ("workflows, ", _WORKFLOW_FAULTS))
     for name, path, before, after in faults
 )
