@@ -8,13 +8,18 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from shadow_nodes.core.machine import Machine
 from shadowq.protocol.commands import (
+    Accept,
     Act,
     Cancel,
     ChangeVisibility,
     Content,
     Delete,
     Describe,
+    Entry,
+    OutboxMessage,
+    Redrive,
     Repair,
     Report,
     Send,
@@ -22,7 +27,17 @@ from shadowq.protocol.commands import (
     Settle,
     Submit,
 )
-from shadowq.protocol.tasks import Action, Course, Limits, Subscriber, TaskOptions, TaskRules, WorkReport
+from shadowq.protocol.limits import VISIBILITY_TIMEOUT_MAX_MS
+from shadowq.protocol.tasks import (
+    EXCLUSIVE_KEY_PREFIX,
+    Action,
+    Course,
+    Limits,
+    Subscriber,
+    TaskOptions,
+    TaskRules,
+    WorkReport,
+)
 from tests.unit.shadow_nodes.core.machine.histories import Histories
 
 
@@ -34,6 +49,8 @@ class TaskHistories(Histories):
         self.chance = chance
         self.share = chance.choice([0.05, 0.3, 0.6])
         self.names = [("none", "g")]
+        self.is_idle = False
+        """An entry then has only the operations that were asked for."""
 
     def maybe(self, value: Any, otherwise: Any = 0) -> Any:
         return value if self.chance.random() < self.share else otherwise
@@ -97,3 +114,69 @@ class TaskHistories(Histories):
         if not self.fifo:
             options = replace(options, priority=chance.randint(1, 5), delay_ms=maybe(8_000), unique_key=maybe("u", ""))
         return replace(content, group_id=group_id, task=options, deduplication_id=options.name)
+
+
+class RedriveHistories(TaskHistories):
+    """The shard's outbox comes back to it, in any order: as dead letters, or redriven. Since version 5.
+
+    ``machine``: applies the entries.
+    """
+
+    long_result = "a long result"
+
+    def __init__(self, fifo: bool, chance: random.Random, machine: Machine) -> None:
+        super().__init__(fifo, chance)
+        self.share = chance.choice([0.3, 0.6])
+        self.machine = machine
+        self.away: list[OutboxMessage] = []
+        self.read_through = self.returned = 0
+
+    def settings(self, *arguments: Any) -> Settings:
+        """Most queues keep statuses, and have a dead-letter queue."""
+        settings, choice = super().settings(*arguments), self.chance.choice
+        action = choice([Action.DEAD_LETTER, settings.rules.on_failed_dependency])
+        self.rules = replace(
+            settings.rules, status_ms=choice([0, 1_000, 1_000, 40_000, 40_000]), on_failed_dependency=action
+        )
+        return replace(settings, rules=self.rules, dead_letter_queue=choice([settings.dead_letter_queue, "dlq"]))
+
+    def entry(self, dt_ms: int, drawn: list[Any], answered_step: int) -> Entry:
+        for one in self.machine.outbox(self.read_through, 100):
+            self.read_through = one.number
+            self.away += [] if one.copy else [one]
+        if self.away and not self.is_idle and self.chance.random() < 0.4:
+            self.chance.shuffle(self.away)
+            count = self.chance.randint(1, 4)
+            some, self.away = self.away[:count], self.away[count:]
+            drawn = [*drawn, (0, 0, Accept("dlq/0", list(map(self.coming_back, some))))]
+        return super().entry(dt_ms, drawn, answered_step)
+
+    def coming_back(self, message: OutboxMessage) -> OutboxMessage:
+        self.returned += 1
+        message = replace(message, number=self.returned, source="here", sent_ms=message.sent_ms + self.unix_offset_ms)
+        if not message.redriven and self.chance.random() < 0.25:
+            return message
+        content = replace(message.content, task=message.content.task and message.content.task.lasting())
+        return replace(message, content=content, redriven=True, resumes=self.rules.status_ms > 0)
+
+    def command(self, drawn: Any) -> Any:
+        command, choice = super().command(drawn), self.chance.choice
+        match command:
+            case Delete():
+                return replace(command, results=tuple(choice(["", "r", self.long_result]) for _ in command.handles))
+            case Describe():
+                return Describe(self.chance.choices(self.names, k=4), brief=choice([True, False]))
+            case Redrive():
+                return replace(command, began_unix_ms=choice([0, self.now + self.unix_offset_ms]))
+            case Report():
+                change = {"snoozed": choice([True, False])} | self.maybe({"ms": VISIBILITY_TIMEOUT_MAX_MS + 1}, {})
+                return Report([(key, number, replace(report, **change)) for key, number, report in command.reports])
+        return command
+
+    def task(self, content: Content) -> Content:
+        content = super().task(content)
+        assert content.task is not None
+        options = replace(content.task, after=content.task.after[-self.chance.randint(1, 2) :])
+        if self.chance.random() < 0.15:
+            options = replace(options, unique_key=f"{EXCLUSIVE_KEY_PREFIX}u")
+        return replace(content, task=options)

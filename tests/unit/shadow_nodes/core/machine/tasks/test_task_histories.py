@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Iterator
+from typing import Any
 
 import pytest
 
@@ -12,15 +13,17 @@ from shadow_nodes.core.machine import Kind, Machine
 from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.machine.checkpoints import btree
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.tasks import timers
+from shadow_nodes.core.machine.tasks import ended_tasks, timers
 from shadowq.protocol.browsing import Browse, Cursor, Filter
-from shadowq.protocol.commands import Batch, Entry, Receive, Received, Redrive, Settle, Tick, Upgrade
+from shadowq.protocol.commands import Batch, Entry, Receive, Received, Redrive, Settle, Statuses, Tick, Upgrade
 from shadowq.protocol.tasks import Phase, TaskRules
 from tests.unit.shadow_nodes.core.machine.histories import RETENTION_MS, Histories, dense_steps
 from tests.unit.shadow_nodes.core.machine.machine_driver import RowStore, make_all_contents_large
-from tests.unit.shadow_nodes.core.machine.task_histories import TaskHistories
+from tests.unit.shadow_nodes.core.machine.task_histories import RedriveHistories, TaskHistories
 
 BEGINNING = (0, [(0, 0, ("configure", 2, 0, RETENTION_MS, True, False)), (0, 0, Upgrade(2))], 0, "")
+BEGINNING_5 = (0, [BEGINNING[1][0], (0, 0, Upgrade(5))], 0, "")
+IDLE_ENTRIES_MAX = 2_000
 SEEDS = [range(40), pytest.param(range(40, 1_000), marks=pytest.mark.long)]
 both_kinds = pytest.mark.parametrize("fifo", [False, True], ids=["standard", "fifo"])
 
@@ -66,11 +69,16 @@ def check_index(state: State) -> None:
     flying = Counter(task.group_id for task in in_phase[Phase.IN_FLIGHT])
     assert flying == Counter({group.id: group.load.in_flight for group in groups})
     assert index.load.in_flight == flying.total()
+    ended = dict(index.ended.items())
+    assert dict(index.ended_timers.items()).keys() == {(since_ms, one) for one, (since_ms, _) in ended.items()}
+    assert dict(index.results.items()).keys() == {one for one, (_, status) in ended.items() if status.result_apart}
+    assert {one for (one, _), _ in index.readers.items()} <= {*ended, *(task.id for task in tasks)}
 
 
 def check_entry(state: State, entry: Entry, results: list[object], ready: int, delivered: dict[str, int]) -> None:
     """``delivered``: the greatest key of each group that was received."""
     for operation, result in zip(entry.operations, results, strict=True):
+        assert not (isinstance(result, Statuses) and any(one and one.result_apart for one in result.found))
         if not isinstance(result, Batch) or not isinstance(operation.command, Receive):
             continue
         if operation is entry.operations[0] and not (operation.command.again or operation.command.attempt_id):
@@ -85,8 +93,13 @@ def check_entry(state: State, entry: Entry, results: list[object], ready: int, d
 @both_kinds
 @pytest.mark.parametrize("seeds", SEEDS, ids=str)
 @pytest.mark.slow
+@pytest.mark.parametrize("version", [2, 5])
 @pytest.mark.timeout(1200)
-def test_no_answer_depends_on_memory_or_restarts(fifo: bool, seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_answer_depends_on_memory_or_restarts(
+    fifo: bool, version: int, seeds: range, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ended_tasks, "INLINE_RESULT_CHARACTERS_MAX", 1)
+    monkeypatch.setattr(ended_tasks, "RECHECK_MS", ended_tasks.DEAD_LETTER_MS_MAX // 3)  # or an idle shard takes long
     monkeypatch.setattr(btree, "PAGE_ITEMS_MAX", 3)
     monkeypatch.setattr(btree, "PAGES_CACHED_MAX", 0)
     monkeypatch.setattr(timers, "WORK_PER_BATCH", 0)
@@ -98,7 +111,9 @@ def test_no_answer_depends_on_memory_or_restarts(fifo: bool, seeds: range, monke
         monkeypatch.setattr(memory_window, "STANDARD_WINDOW_MESSAGES", chance.choice([2, 100]))
         monkeypatch.setattr(memory_window, "FIFO_WINDOW_MESSAGES", chance.choice([2, 100]))
         try:
-            run(TaskHistories(fifo, chance), chance)
+            steady = Machine()
+            history = TaskHistories(fifo, chance) if version < 5 else RedriveHistories(fifo, chance, steady)
+            run(history, steady, BEGINNING if version < 5 else BEGINNING_5)
         except Exception as error:
             error.add_note(f"seed {seed}")
             raise
@@ -112,12 +127,12 @@ def browsed(machine: Machine) -> Iterator[Received]:
         cursor = page.cursor
 
 
-def run(history: TaskHistories, chance: random.Random) -> None:
-    store = RowStore(lazy=True)
-    steady, restarted, writing = Machine(), Machine(store), None
+def run(history: TaskHistories, steady: Machine, beginning: tuple[Any, ...]) -> None:
+    store, chance = RowStore(lazy=True), history.chance
+    restarted, writing = Machine(store), None
     delivered: dict[str, int] = {}
     slower = chance.choice([1, 10])
-    for dt_ms, drawn, answered, event in [BEGINNING, *dense_steps(chance, 60)]:
+    for dt_ms, drawn, answered, event in [beginning, *dense_steps(chance, 60)]:
         entry = history.entry(dt_ms // slower, [(0, 0, command) for _, _, command in drawn], answered)
         ready = steady.summary(history.now).ready
         results = steady.apply(entry)
@@ -138,7 +153,8 @@ def run(history: TaskHistories, chance: random.Random) -> None:
     if writing is not None:
         store.write(*writing)
         restarted.checkpoint_written()
-    for _ in range(500):  # an owner that is left alone
+    history.is_idle = True
+    for _ in range(IDLE_ENTRIES_MAX):  # an owner that is left alone
         summary = restarted.summary(history.now)
         if not (summary.next_tick_ms or summary.outbox):
             break
