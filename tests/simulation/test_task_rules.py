@@ -12,6 +12,7 @@ from shadowq.protocol import commands
 from shadowq.protocol.commands import Command, Content, Entry, Operation, Receive, Report, Session, Settings, Submit
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.tasks import Course, TaskOptions, TaskRules, WorkReport
+from tests.simulation.cli import run_seed
 from tests.simulation.history import History
 from tests.simulation.tasks.audit import Audit
 from tests.simulation.tasks.evidence import Evidence, Move
@@ -93,3 +94,19 @@ def test_a_redriven_task_fails_if_its_dependency_has_failed_again() -> None:
     shard.do(Report([(*shard.receive(), WorkReport(Course.FAIL, 0))]))
     shard.redrive(1)
     shard.check("child")
+
+
+def test_a_dead_letter_keeps_the_status_of_its_dependency() -> None:
+    shard = AuditedShard(5)
+    shard.submit("parent")
+    shard.submit("child", "parent")
+    shard.do(commands.Delete([shard.receive()]))
+    shard.do(Report([(*shard.receive(), WorkReport(Course.FAIL, 0))]))
+    shard.check("parent", after_hours=5)
+
+
+@pytest.mark.slow
+def test_a_seed_of_workflows_meets_what_it_is_for() -> None:
+    report = run_seed(16, "tasks")
+    assert report.violations == []
+    assert {"a task is redriven", "a redriven task's dependency: awaits"} <= report.faults.keys()

@@ -251,6 +251,7 @@ _SCRIPTS = {
     "dead letters: a long delay renews no period": "test_which_retries_renew_a_retention_period",
     "expiry: every retry renews the period": "test_which_retries_renew_a_retention_period",
     "status: a task waits for what has failed again": "test_a_redriven_task_fails_if_its_dependency_has_failed_again",
+    "status: a dead letter keeps none of its dependencies": "test_a_dead_letter_keeps_the_status_of_its_dependency",
 }
 """Few seeds show these."""
 
