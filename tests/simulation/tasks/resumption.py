@@ -22,11 +22,11 @@ def check_arrival(ledger: Ledger, former: Message, arrival: OutboxMessage, move:
     if not options.after:
         if not is_met:
             ledger.report("redrives", f"{former} has left its dependencies behind")
-    elif options.after != former.options.after or not former.dependencies:
+    elif options.after != former.options.after or former.receives > former.unstarted:
         ledger.report("redrives", f"{former} has brought the dependencies {options.after}, which it did not wait for")
     else:
         earliest_ms, latest_ms = (max(move.began_unix_ms, one) for one in ledger.ended_unix_ms(former))
-        # of a task that was not blocked at version 5, the dead-letter queue only knows that nobody has received it
+        # of a task that was not blocked at version 5, the dead-letter queue only knows that nobody has begun it
         is_guess = (is_met or former.version < 5) and options.unmet_unix_ms == (move.began_unix_ms or move.unix_ms)
         if not (is_guess or earliest_ms <= options.unmet_unix_ms <= latest_ms):
             ledger.report("redrives", f"{former} forgives failures until {options.unmet_unix_ms}, not {latest_ms}")
