@@ -13,9 +13,10 @@ from msgspec.structs import replace
 
 from shadow_nodes.core.machine.backlog.message import Message
 from shadow_nodes.core.machine.state import State
+from shadowq.protocol import versions
 from shadowq.protocol.commands import Content, OutboxMessage
 from shadowq.protocol.damage import is_lost
-from shadowq.protocol.ids import NOTICE_COUNTER, message_id
+from shadowq.protocol.ids import NOTICE_COUNTER, derived_id, message_id
 from shadowq.protocol.tasks import Status
 
 _decode_attributes = msgspec.msgpack.Decoder(list[tuple[str, str, Any]]).decode
@@ -46,6 +47,8 @@ def _fits(text: str, pattern: str) -> bool:
 
 def notify(state: State, task: Message, status: Status, target: str) -> None:
     identity = (task.session, task.counter | NOTICE_COUNTER, task.index)
+    if state.version >= versions.RESUMED_WORKFLOWS and state.index.ended.get(status.message_id) is not None:
+        identity = derived_id(f"{status.message_id} {task.key}".encode())  # a redriven task has ended before
     body = msgspec.json.encode(status.for_clients()).decode()
     content = state.table.content(task)
     notice = Content(body, sender_id="" if is_lost(content) else content.sender_id)

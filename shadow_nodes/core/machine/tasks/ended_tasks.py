@@ -26,32 +26,32 @@ INLINE_RESULT_CHARACTERS_MAX = 8 * KIB
 
 def keep(state: State, status: Status) -> None:
     """The task has just ended."""
-    index, status_ms = state.index, state.settings.rules.status_ms
-    if not status_ms and _first_reader(state, status.message_id) is None:
+    index = state.index
+    if not state.settings.rules.status_ms and _first_reader(state, status.message_id) is None:
         _forget_name(state, status)
         return
     if (former := index.ended.get(status.message_id)) is not None:
         keeps_name = state.version >= versions.RESUMED_WORKFLOWS and former[1].name == status.name
         _forget(state, *former, with_name=not keeps_name)
-    since_ms = state.now_ms
-    if status.phase is Phase.DEAD_LETTERED and status_ms and state.version >= versions.RESUMED_WORKFLOWS:
-        since_ms += max(0, DEAD_LETTER_MS_MAX - status_ms)
     if len(status.result) > INLINE_RESULT_CHARACTERS_MAX and state.version >= versions.LARGE_RESULTS:
         index.results.put(status.message_id, index.pages.add_text(status.result))
         status = replace(status, result="", result_apart=len(status.result))
-    _put(state, since_ms, status)
+    _put(state, state.now_ms, status)
 
 
 def review(state: State, timer: tuple[int, str]) -> None:
     """The timer is due. In one step, it forgets one reader or the status, or it postpones the timer."""
-    index, message_id = state.index, timer[1]
+    index, message_id, status_ms = state.index, timer[1], state.settings.rules.status_ms
     since_ms, status = index.ended[message_id]
     if state.version >= versions.RESUMED_WORKFLOWS and (key := index.keys.get(message_id)) is not None:
         # It has come back. A redriven task has its name again, but a dead letter has none.
         _forget(state, since_ms, status, with_name=index.tasks[key].name != status.name)
+    elif status_ms and (left_ms := _redrivable_ms(state, status)) > 0:
+        index.ended_timers.pop(timer)
+        _put(state, state.now_ms + left_ms - status_ms, status)
     elif (reader := _first_reader(state, message_id)) is None:
         _forget(state, since_ms, status, with_name=True)
-    elif state.settings.rules.status_ms and _may_run(state, reader):
+    elif status_ms and _may_run(state, reader):
         index.ended_timers.pop(timer)
         _put(state, state.now_ms + RECHECK_MS, status)
     else:
@@ -79,9 +79,14 @@ def _may_run(state: State, message_id: str) -> bool:
     if state.index.keys.get(message_id) is not None:
         return True
     ended = state.index.ended.get(message_id)
-    if ended is None or ended[1].phase is not Phase.DEAD_LETTERED:
-        return False
-    return ended[1].unix_ms + DEAD_LETTER_MS_MAX > state.now_ms + state.unix_offset_ms
+    return ended is not None and _redrivable_ms(state, ended[1]) > 0
+
+
+def _redrivable_ms(state: State, status: Status) -> int:
+    """For how much longer its dead letter may exist."""
+    if status.phase is not Phase.DEAD_LETTERED or state.version < versions.RESUMED_WORKFLOWS:
+        return 0
+    return status.unix_ms + DEAD_LETTER_MS_MAX - state.now_ms - state.unix_offset_ms
 
 
 def _put(state: State, since_ms: int, status: Status) -> None:
