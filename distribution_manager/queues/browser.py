@@ -34,6 +34,7 @@ from shadowq.protocol import versions
 from shadowq.protocol.browsing import Browse, Browsed, Cursor, Filter, Found, decode_browsed
 from shadowq.protocol.commands import Act, Content, Items, OutboxMessage, Refusal, Repair, encode
 from shadowq.protocol.damage import WITHHELD_MS, is_lost
+from shadowq.protocol.ids import message_id
 from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX, MIB
 from shadowq.protocol.tasks import NO_OPTIONS, Phase, TaskOptions, failures_bytes
 
@@ -166,12 +167,16 @@ class MessageBrowser:
         return result.outcomes
 
     def _copy_of(self, found: Found) -> Content:
-        """A copy asks for nothing, except that a step of a workflow still follows those that it has waited for."""
+        """A copy asks for nothing, but that of a waiting step must not run before the step's dependencies.
+
+        Their ids are known only once it has left its queue. Until then its copy follows the step itself.
+        """
         content, options = found.message.content, found.message.content.task or NO_OPTIONS
-        is_waiting = found.phase is Phase.BLOCKED or options.unmet_unix_ms > 0
-        if not is_waiting or self._driver.cluster.version < versions.RESUMED_WORKFLOWS:
+        is_blocked = found.phase is Phase.BLOCKED
+        if not (is_blocked or options.unmet_unix_ms) or self._driver.cluster.version < versions.RESUMED_WORKFLOWS:
             return replace(content, task=None)
-        return replace(content, task=TaskOptions(after=options.after, unmet_unix_ms=self._queues.unix_ms))
+        after = (message_id(*found.message.message_id),) if is_blocked else options.after
+        return replace(content, task=TaskOptions(after=after, unmet_unix_ms=self._queues.unix_ms))
 
     async def _begin(self, queue: QueueMetadata, cursor: Cursor) -> tuple[dict[int, int], Step]:
         """Also returns the newest entry of each shard, by its number."""

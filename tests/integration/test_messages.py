@@ -234,6 +234,8 @@ def test_the_largest_message_may_be_beyond_ascii(sqs: Any, admin: AdminClient) -
 def test_a_step_follows_its_parent_through_moves_and_copies(sqs: Any, messages: Messages) -> None:
     shop, copies, parked = Queue(sqs, StatusRetentionSeconds=600), Queue(sqs, StatusRetentionSeconds=600), Queue(sqs)
     ids = [shop.send("charge", name="charge"), shop.send("ship", after="charge")]
+    copies.send("another charge", name="charge")
+    sqs.delete_message(QueueUrl=copies.url, ReceiptHandle=copies.receive()[0]["ReceiptHandle"])
     messages(f"copy {shop.name} --to {copies.name} --body ship")
     for source, target in (shop, parked), (parked, shop):
         messages(f"move {source.name} --all --to {target.name}")

@@ -9,7 +9,7 @@ from typing import Any
 import boto3
 import pytest
 
-from shadowq import BlockingClient, Job, Snooze, TaskFailed, Worker
+from shadowq import BlockingClient, Job, NewTask, Snooze, TaskFailed, Worker
 from shadowq_dev.testing import ShadowQ
 from tests.waiting import wait_for
 
@@ -260,5 +260,34 @@ async def test_redriven_runs_of_a_periodic_function_do_not_overlap(shadowq: Shad
         await shop.drain(shadowq, runs)
     shop.broken.clear()
     redrive(shop.dead)
+    await shop.drain(shadowq, 2)
+    assert running == [1]
+    assert all("exclusive key" in str(one["MessageAttributes"]) for one in shadowq.messages(shop.dead))
+
+
+@pytest.mark.parametrize("name", ["shop", "shop.fifo"])
+async def test_steps_that_were_sent_in_one_batch_resume(shadowq: ShadowQ, name: str) -> None:
+    shop, arguments = Shop(name), {"arguments": {"card": "good"}}
+    await shop.app.drain()
+    tasks = [
+        NewTask(arguments, metadata={"function": step}, name=step, unique_key=step, group="g", after=after)
+        for step, after in [("charge", []), ("reserve", ["charge"])]
+    ]
+    BlockingClient().submit_many(name, tasks)
+    await shop.drain(shadowq, 2)
+    shop.broken.clear()
+    redrive(shop.dead)
     await shop.drain(shadowq, 0)
-    assert (len(running) >= 3, set(running)) == (True, {1})
+    assert shop.ran == ["charge good", "reserve good"]
+
+
+async def test_each_end_of_a_task_has_its_own_completion_event(shadowq: ShadowQ) -> None:
+    shop = Shop(results_s=60)
+    BlockingClient().create_queue("events")
+    shop.steps[0].using(reply_to="events").submit("good")
+    await shop.drain(shadowq, 1)
+    shop.broken.clear()
+    redrive(shop.dead)
+    shadowq.advance(120)
+    await shop.drain(shadowq, 0)
+    wait_for(lambda: len({one["MessageId"] for one in shadowq.messages("events")}) == 2, 30)

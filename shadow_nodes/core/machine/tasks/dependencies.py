@@ -14,38 +14,53 @@ from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import bridge_loans, completion, priority_lanes, retention, status
 from shadow_nodes.core.machine.tasks.task_index import Parents, Task, is_placeholder, placeholder
 from shadowq.protocol import versions
-from shadowq.protocol.tasks import Action, Phase, Status, TaskOptions, releases_dependents
+from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX, Action, Phase, Status, TaskOptions, releases_dependents
 
 Batch = list[tuple[Task, TaskOptions]]
-"""Tasks that have just arrived, and have dependencies."""
+"""Tasks that have just arrived, and have dependencies or lack their keys."""
 
 
 def link(state: State, batch: Batch) -> None:
     for task, options in batch:
-        failure, ids = "", []
-        for reference in options.after:
-            other = status.look_up(state, reference, task.group_id)
-            if other is not None and (other.group_id != task.group_id or _is_guessed(reference, task, other)):
-                other = None
-            ids.append(reference if other is None else other.id if isinstance(other, Task) else other.message_id)
-            if other is not None and state.version >= versions.RESUMED_WORKFLOWS:
-                state.index.readers.put((ids[-1], task.id), True)
-            if options.unmet_unix_ms and _comes_later(other, task, options.unmet_unix_ms):
-                if state.settings.fifo:  # it would hold up the task that it waits for
-                    failure = f"dependency {reference}: not redriven first"
-                else:
-                    _wait_for(state, task, placeholder(task.group_id, ids[-1]))
-            elif other is None:
-                failure = f"dependency {reference}: missing"
-            elif isinstance(other, Task):
-                _wait_for(state, task, other.key)
-            elif bridge_loans.has_left(other):
-                task.waits_for += (bridge_loans.KEY_OF_LEFT_TASK,)
-            elif not releases_dependents(other):
-                failure = f"dependency {reference}: {other.phase.text}"
-        if state.version >= versions.RESUMED_WORKFLOWS:
-            state.index.parents.put(task.key, Parents(tuple(ids)))
-        _go_on(state, task, failure)
+        failure = _wait_for_all(state, task, options)
+        if lacks_its_key(state, task, options):
+            completion.fail(state, task, Action.DEAD_LETTER, Phase.DROPPED, "another task has its exclusive key")
+        else:
+            _go_on(state, task, failure)
+
+
+def _wait_for_all(state: State, task: Task, options: TaskOptions) -> str:
+    """Returns how one of its dependencies has failed already, if any has."""
+    failure, ids = "", []
+    for reference in options.after:
+        other = status.look_up(state, reference, task.group_id)
+        if other is not None and (other.group_id != task.group_id or _is_guessed(reference, task, other, options)):
+            other = None
+        ids.append(reference if other is None else other.id if isinstance(other, Task) else other.message_id)
+        if other is not None and state.version >= versions.RESUMED_WORKFLOWS:
+            state.index.readers.put((ids[-1], task.id), True)
+        if options.unmet_unix_ms and _comes_later(other, task, options.unmet_unix_ms):
+            if state.settings.fifo:  # it would hold up the task that it waits for
+                failure = f"dependency {reference}: not redriven first"
+            else:
+                _wait_for(state, task, placeholder(task.group_id, ids[-1]))
+        elif other is None:
+            failure = f"dependency {reference}: missing"
+        elif isinstance(other, Task):
+            _wait_for(state, task, other.key)
+        elif bridge_loans.has_left(other):
+            task.waits_for += (bridge_loans.KEY_OF_LEFT_TASK,)
+        elif not releases_dependents(other):
+            failure = f"dependency {reference}: {other.phase.text}"
+    if state.version >= versions.RESUMED_WORKFLOWS:
+        state.index.parents.put(task.key, Parents(tuple(ids)))
+    return failure
+
+
+def lacks_its_key(state: State, task: Task, options: TaskOptions) -> bool:
+    """Whether it was redriven while its exclusive key is taken. A queue without statuses only holds it."""
+    is_exclusive = options.unique_key.startswith(EXCLUSIVE_KEY_PREFIX) and state.version >= versions.EXCLUSIVE_KEYS
+    return is_exclusive and not task.unique_key and state.settings.rules.status_ms > 0
 
 
 def _comes_later(other: Task | Status | None, task: Task, unmet_unix_ms: int) -> bool:
@@ -60,11 +75,14 @@ def _wait_for(state: State, task: Task, key: int) -> None:
     state.index.dependents.put((key, task.key), True)
 
 
-def _is_guessed(reference: str, task: Task, other: Task | Status) -> bool:
-    """No client was told the ids of a batch before sending it. With these, it could make a cycle unnoticed."""
+def _is_guessed(reference: str, task: Task, other: Task | Status, options: TaskOptions) -> bool:
+    """No client was told the ids of a batch before sending it. With these, it could make a cycle unnoticed.
+
+    A redriven task has these ids in place of names, and waits for later tasks only under placeholders.
+    """
     if not isinstance(other, Task) or (other.session, other.counter) != (task.session, task.counter):
         return False
-    return other is task or reference != other.name
+    return other is task or (reference != other.name and not options.unmet_unix_ms)
 
 
 def release_one(state: State) -> None:

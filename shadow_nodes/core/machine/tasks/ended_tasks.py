@@ -43,12 +43,12 @@ def review(state: State, timer: tuple[int, str]) -> None:
     """The timer is due. In one step, it forgets one reader or the status, or it postpones the timer."""
     index, message_id, status_ms = state.index, timer[1], state.settings.rules.status_ms
     since_ms, status = index.ended[message_id]
-    if state.version >= versions.RESUMED_WORKFLOWS and (key := index.keys.get(message_id)) is not None:
-        # It has come back. A redriven task has its name again, but a dead letter has none.
-        _forget(state, since_ms, status, with_name=index.tasks[key].name != status.name)
-    elif status_ms and (left_ms := _redrivable_ms(state, status)) > 0:
+    if status_ms and (left_ms := _redrivable_ms(state, status)) > 0:
         index.ended_timers.pop(timer)
         _put(state, state.now_ms + left_ms - status_ms, status)
+    elif state.version >= versions.RESUMED_WORKFLOWS and (key := index.keys.get(message_id)) is not None:
+        # It has come back. A redriven task has its name again, but a dead letter has none.
+        _forget(state, since_ms, status, with_name=index.tasks[key].name != status.name)
     elif (reader := _first_reader(state, message_id)) is None:
         _forget(state, since_ms, status, with_name=True)
     elif status_ms and _may_run(state, reader):

@@ -8,8 +8,6 @@ Invariant: in a FIFO queue, each group's tasks are older than its other messages
 
 from __future__ import annotations
 
-from msgspec.structs import replace
-
 from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.machine.backlog.message import FRESH, Message
 from shadow_nodes.core.machine.state import State
@@ -31,7 +29,11 @@ def holder_of_unique_key(state: State, content: Content) -> tuple[int, tuple[int
     """(key, id) of the message of which this one would be a duplicate."""
     if content.task is None or not content.task.unique_key:
         return None
-    found = state.index.unique.get((content.group_id, content.task.unique_key))
+    return _holder_of(state, content.group_id, content.task.unique_key)
+
+
+def _holder_of(state: State, group_id: str, unique_key: str) -> tuple[int, tuple[int, int, int]] | None:
+    found = state.index.unique.get((group_id, unique_key))
     if found is None:
         return None
     key, holder_id, until_ms = found
@@ -122,15 +124,7 @@ def _options_of(state: State, message: Message) -> TaskOptions:
     if message.source or message.key < state.index.first_key:
         return NO_OPTIONS
     options = state.table.content(message).task or NO_OPTIONS
-    if state.settings.rules.status_ms:
-        return _behind_holder(state, message, options) if is_exclusive(state, options.unique_key) else options
-    return options.lasting() if options.unmet_unix_ms else options
-
-
-def _behind_holder(state: State, message: Message, options: TaskOptions) -> TaskOptions:
-    """Only a redriven task can arrive while its key is taken. It waits for the holder, and takes the key over."""
-    holder = holder_of_unique_key(state, Content("", group_id=message.group_id, task=options))
-    return options if holder is None else replace(options, after=(*options.after, message_id(*holder[1])))
+    return options.lasting() if options.unmet_unix_ms and not state.settings.rules.status_ms else options
 
 
 def _make_task(state: State, message: Message, batch: dependencies.Batch) -> None:
@@ -149,7 +143,7 @@ def _make_task(state: State, message: Message, batch: dependencies.Batch) -> Non
         task.due_ms, task.delivery = max(task.due_ms, delivery.until_ms), FRESH
     if not state.settings.fifo:
         task.rank = task.since_ms - (options.priority - PRIORITY_NORMAL) * rules.advantage_ms
-    if options.after:
+    if options.after or (options.unique_key and dependencies.lacks_its_key(state, task, options)):
         batch.append((task, options))
     elif task.delivery.until_ms > state.now_ms:
         task.phase = Phase.IN_FLIGHT
@@ -181,6 +175,8 @@ def _take_unique_key(state: State, task: Task, unique_key: str) -> None:
     index, unique_ms, scoped = state.index, state.settings.rules.unique_ms, (task.group_id, unique_key)
     if is_exclusive(state, unique_key):
         unique_ms = 0
+        if _holder_of(state, *scoped) is not None:  # only a send looks first
+            return
     if (former := index.unique.get(scoped)) is not None:
         index.unique_timers.pop((former[2], former[0]))
     until_ms = state.now_ms + unique_ms if unique_ms else 0

@@ -75,7 +75,7 @@ def _later_beginning_ms(state: State, task: Task) -> int | None:
         return state.now_ms
     if state.settings.fifo:  # it lasts as long as the task that holds it up
         head = state.index.tasks[state.index.groups[task.group_id].head]
-        return None if is_over(state, head) else head.since_ms
+        return None if is_over(state, head) else state.now_ms if head.phase is Phase.IN_FLIGHT else head.since_ms
     return None
 
 
