@@ -25,7 +25,7 @@ def link(state: State, batch: Batch) -> None:
         failure, ids = "", []
         for reference in options.after:
             other = status.look_up(state, reference, task.group_id)
-            if other is not None and (other.group_id != task.group_id or _is_guessed(reference, task, other)):
+            if other is not None and (other.group_id != task.group_id or _is_guessed(reference, task, options, other)):
                 other = None
             ids.append(reference if other is None else other.id if isinstance(other, Task) else other.message_id)
             if other is not None and state.version >= versions.RESUMED_WORKFLOWS:
@@ -60,11 +60,14 @@ def _wait_for(state: State, task: Task, key: int) -> None:
     state.index.dependents.put((key, task.key), True)
 
 
-def _is_guessed(reference: str, task: Task, other: Task | Status) -> bool:
-    """No client was told the ids of a batch before sending it. With these, it could make a cycle unnoticed."""
+def _is_guessed(reference: str, task: Task, options: TaskOptions, other: Task | Status) -> bool:
+    """No client was told the ids of a batch before sending it. With these, it could make a cycle unnoticed.
+
+    A redriven task has such ids from its queue, and waits for a later task only through a placeholder.
+    """
     if not isinstance(other, Task) or (other.session, other.counter) != (task.session, task.counter):
         return False
-    return other is task or reference != other.name
+    return other is task or (reference != other.name and not options.unmet_unix_ms)
 
 
 def release_one(state: State) -> None:

@@ -4,21 +4,25 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from shadow_nodes.core.machine.tasks.timers import OUTBOX_FULL_MESSAGES
 from shadowq.protocol.commands import (
     Accept,
+    Cancel,
     Content,
     Delete,
     Describe,
     OutboxMessage,
     Receive,
+    Report,
     Send,
     Settle,
     Submit,
     Tick,
     Upgrade,
 )
-from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX, Action, Subscriber, TaskOptions, TaskRules
+from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX, Action, Course, Subscriber, TaskOptions, TaskRules, WorkReport
 from tests.unit.shadow_nodes.core.machine.machine_driver import Shard, bodies, handles
 
 RETENTION_MS = 60_000
@@ -79,3 +83,26 @@ def test_a_result_is_kept_for_a_redriven_task_that_came_before_its_dependency_wa
     (status,) = shard.do(Describe([("parent", "")])).found
     assert status is not None
     assert status.result == "result"
+
+
+def in_group(*contents: Content) -> Submit:
+    return Submit([replace(one, group_id="group", deduplication_id=one.body) for one in contents])
+
+
+def fail_next(shard: Shard) -> None:
+    shard.do(Report([(*handle, WorkReport(Course.FAIL, 0)) for handle in handles(shard.do(Receive(1)))]))
+
+
+def redrive_all(shard: Shard) -> None:
+    left = shard.machine.outbox(0, 10)
+    shard.do(Settle(left[-1].number))
+    shard.do(Accept("dlq/0", [replace(one, redriven=True, resumes=True) for one in left if not one.copy]))
+
+
+def test_a_fifo_workflow_that_was_sent_in_one_batch_is_resumed() -> None:
+    shard = upgraded(fifo=True)
+    shard.do(in_group(named("parent"), named("child", "parent")))
+    fail_next(shard)
+    redrive_all(shard)
+    shard.do(Delete(handles(shard.do(Receive(1)))))
+    assert bodies(shard.do(Receive(1))) == ["child"]
