@@ -10,7 +10,7 @@ SESSION_BITS = 60
 COUNTER_BITS = 55
 INDEX_BITS = 7
 NOTICE_COUNTER = 1 << (COUNTER_BITS - 1)
-"""No session counts so far. A notice has the id of its task, with this added to the counter."""
+"""No session counts so far. Before version 5, a notice has the id of its task, with this added to the counter."""
 
 _BYTES = [f"{byte:02x}" for byte in range(256)]
 

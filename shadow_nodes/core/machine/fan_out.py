@@ -47,8 +47,10 @@ def _fits(text: str, pattern: str) -> bool:
 
 def notify(state: State, task: Message, status: Status, target: str) -> None:
     identity = (task.session, task.counter | NOTICE_COUNTER, task.index)
-    if state.version >= versions.RESUMED_WORKFLOWS and state.index.ended.get(status.message_id) is not None:
-        identity = derived_id(f"{status.message_id} {task.key}".encode())  # a redriven task has ended before
+    if (
+        state.version >= versions.RESUMED_WORKFLOWS
+    ):  # it may have ended before, here or elsewhere, and no status need tell
+        identity = derived_id(f"{status.message_id} {task.key} {task.sent_ms}".encode())
     body = msgspec.json.encode(status.for_clients()).decode()
     content = state.table.content(task)
     notice = Content(body, sender_id="" if is_lost(content) else content.sender_id)

@@ -7,6 +7,7 @@ A queue that is deleted forgets what it has accepted. So a departure to it may b
 
 from __future__ import annotations
 
+import json
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -26,7 +27,7 @@ from shadowq.protocol.commands import (
     Sent,
     ShardKey,
 )
-from shadowq.protocol.ids import NOTICE_COUNTER
+from shadowq.protocol.ids import message_id
 from tests.simulation.checkers.common import acknowledged
 from tests.simulation.flows.restorer import Origin
 from tests.simulation.history import History, MessageId
@@ -241,11 +242,12 @@ class Travels:
         self.happened["deleted queues"] = sum(life.deleted for life in self._lives.values())
 
     def _depart(self, source: ShardKey, departure: Departure) -> None:
-        session, counter, index = departure.message.message_id
-        stay = self._books[source].stays[
-            session, counter & ~NOTICE_COUNTER if departure.message.copy else counter, index
-        ]
-        (stay.passed_on if departure.message.copy else stay.departures).append(departure)
+        message, stays = departure.message, self._books[source].stays
+        identity = message.message_id
+        if message.copy and message.content.body.startswith("{"):  # only its body tells which task a notice is about
+            about = json.loads(message.content.body)["messageId"]
+            identity = next((one for one in stays if message_id(*one) == about), identity)
+        (stays[identity].passed_on if message.copy else stays[identity].departures).append(departure)
 
     # --- the verdict -----------------------------------------------------------------------------------------------
 

@@ -106,3 +106,15 @@ def test_a_fifo_workflow_that_was_sent_in_one_batch_is_resumed() -> None:
     redrive_all(shard)
     shard.do(Delete(handles(shard.do(Receive(1)))))
     assert bodies(shard.do(Receive(1))) == ["child"]
+
+
+def test_each_end_of_a_task_has_an_event_with_its_own_id() -> None:
+    shard = upgraded()
+    shard.do(Submit([named("task", reply_to="events")]))
+    fail_next(shard)
+    (first,) = (one for one in shard.machine.outbox(0, 10) if one.copy)
+    redrive_all(shard)
+    shard.now += 2 * STATUS_MS  # the queue forgets the first end
+    shard.do(Delete(handles(shard.do(Receive(1)))))
+    (second,) = shard.machine.outbox(0, 10)
+    assert second.message_id != first.message_id
