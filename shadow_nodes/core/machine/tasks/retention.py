@@ -75,7 +75,9 @@ def _later_beginning_ms(state: State, task: Task) -> int | None:
         return state.now_ms
     if state.settings.fifo:  # it lasts as long as the task that holds it up
         head = state.index.tasks[state.index.groups[task.group_id].head]
-        return None if is_over(state, head) else head.since_ms
+        if not is_over(state, head):
+            return head.since_ms
+        return None if head.key == task.key else _later_beginning_ms(state, head)  # its review may come next
     return None
 
 

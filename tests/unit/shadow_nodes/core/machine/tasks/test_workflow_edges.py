@@ -118,3 +118,14 @@ def test_each_end_of_a_task_has_an_event_with_its_own_id() -> None:
     shard.do(Delete(handles(shard.do(Receive(1)))))
     (second,) = shard.machine.outbox(0, 10)
     assert second.message_id != first.message_id
+
+
+def test_a_fifo_task_outlasts_a_running_head_although_both_periods_ended_between_two_entries() -> None:
+    shard = upgraded(fifo=True)
+    shard.do(in_group(named("head"), named("next")))
+    shard.now += RETENTION_MS - 10_000
+    shard.do(Report([(*handles(shard.do(Receive(1)))[0], WorkReport(Course.RETRY, 0, snoozed=True))]))
+    running = handles(shard.do(Receive(1, 10 * RETENTION_MS)))
+    shard.now += 2 * RETENTION_MS
+    shard.do(Delete(running))
+    assert bodies(shard.do(Receive(1))) == ["next"]
