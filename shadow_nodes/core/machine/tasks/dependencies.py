@@ -85,6 +85,9 @@ def release_one(state: State) -> None:
         message_id, _, failure = failure.partition(" ")
         if index.ended.get(message_id) is not None:
             index.readers.put((message_id, task.id), True)
+        if not failed and (parents := index.parents.get(task.key)) is not None:  # no status tells that a name was met
+            unmet = tuple(one for one in parents.ids if placeholder(task.group_id, one) != key)
+            index.parents.put(task.key, Parents(unmet, parents.failure))
     _go_on(state, task, failure)
 
 

@@ -129,3 +129,15 @@ def test_a_fifo_task_outlasts_a_running_head_although_both_periods_ended_between
     shard.now += 2 * RETENTION_MS
     shard.do(Delete(running))
     assert bodies(shard.do(Receive(1))) == ["next"]
+
+
+def test_a_name_that_was_unknown_stays_behind_once_its_task_has_succeeded() -> None:
+    shard = upgraded()
+    child = named("child", "first", "second", unmet_unix_ms=shard.now)
+    shard.do(Accept("dlq/0", [OutboxMessage(1, (1, 1, 0), child, 0, "here", "here", redriven=True, resumes=True)]))
+    shard.do(Submit([named("first"), named("second")]))
+    shard.do(Delete(handles(shard.do(Receive(1)))))
+    fail_next(shard)
+    options = shard.machine.outbox(0, 10)[-1].content.task
+    assert options is not None
+    assert options.after == ("second",)
