@@ -141,3 +141,19 @@ def test_a_name_that_was_unknown_stays_behind_once_its_task_has_succeeded() -> N
     options = shard.machine.outbox(0, 10)[-1].content.task
     assert options is not None
     assert options.after == ("second",)
+
+
+def keyed(name: str) -> Submit:
+    return Submit([named(name, unique_key=f"{EXCLUSIVE_KEY_PREFIX}key")])
+
+
+def test_a_holder_keeps_its_key_if_the_redriven_task_behind_it_ends_first() -> None:
+    shard = upgraded()
+    shard.do(keyed("redriven"))
+    fail_next(shard)
+    holder = shard.do(keyed("holder"))
+    redrive_all(shard)
+    shard.do(Cancel([("redriven", "")]))
+    assert shard.do(keyed("third")) == holder
+    shard.do(Delete(handles(shard.do(Receive(1)))))
+    assert shard.do(keyed("third")) != holder
