@@ -67,7 +67,8 @@ def _is_guessed(reference: str, task: Task, options: TaskOptions, other: Task | 
     """
     if not isinstance(other, Task) or (other.session, other.counter) != (task.session, task.counter):
         return False
-    return other is task or (reference != other.name and not options.unmet_unix_ms)
+    is_holder = bool(task.unique_key) and other.unique_key == task.unique_key  # only a redrive brings two at once
+    return other is task or (reference != other.name and not (options.unmet_unix_ms or is_holder))
 
 
 def release_one(state: State) -> None:

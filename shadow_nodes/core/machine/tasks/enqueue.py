@@ -117,14 +117,16 @@ def adopt_visible(state: State) -> None:
 def _options_of(state: State, message: Message) -> TaskOptions:
     """A dead letter asks nothing of its dead-letter queue. Nor does a message from before task mode.
 
-    A queue without statuses only holds a task that has unmet dependencies: see resuming.py.
+    A queue without statuses only holds a task that has unmet dependencies: see resuming.py. If it is a FIFO queue,
+    its order keeps the tasks of an exclusive key apart.
     """
     if message.source or message.key < state.index.first_key:
         return NO_OPTIONS
     options = state.table.content(message).task or NO_OPTIONS
-    if state.settings.rules.status_ms:
-        return _behind_holder(state, message, options) if is_exclusive(state, options.unique_key) else options
-    return options.lasting() if options.unmet_unix_ms else options
+    if not state.settings.rules.status_ms and options.unmet_unix_ms:
+        return options.lasting()
+    waits = is_exclusive(state, options.unique_key) and (state.settings.rules.status_ms or not state.settings.fifo)
+    return _behind_holder(state, message, options) if waits else options
 
 
 def _behind_holder(state: State, message: Message, options: TaskOptions) -> TaskOptions:

@@ -157,3 +157,14 @@ def test_a_holder_keeps_its_key_if_the_redriven_task_behind_it_ends_first() -> N
     assert shard.do(keyed("third")) == holder
     shard.do(Delete(handles(shard.do(Receive(1)))))
     assert shard.do(keyed("third")) != holder
+
+
+def test_a_redriven_task_waits_for_the_holder_of_its_key_in_a_queue_without_statuses() -> None:
+    shard = Shard()
+    shard.do(Upgrade(5))
+    runs = [OutboxMessage(n, (1, n, 0), keyed(f"run {n}").messages[0], 0, "here", redriven=True) for n in (1, 2)]
+    shard.do(Accept("dlq/0", runs))
+    first = shard.do(Receive(2))
+    assert bodies(first) == ["run 1"]
+    shard.do(Delete(handles(first)))
+    assert bodies(shard.do(Receive(2))) == ["run 2"]
