@@ -52,7 +52,8 @@ class Audit:
         """The Unix time through which each schedule has run."""
         self._seen: set[OperationId] = set()
         self._by_key: dict[int, Message] = {}
-        self._unique: dict[tuple[str, str], Message] = {}
+        self._unique: dict[tuple[str, str], list[Message]] = {}
+        """By group and key: those that have taken it, the oldest first."""
         self._had_plain = False
         self._record_version = 0
         self._latest_unix_ms = 0
@@ -81,6 +82,7 @@ class Audit:
 
     def _operation(self, name: OperationId, command: commands.Command, result: Result | None) -> None:  # noqa: PLR0912
         refusals = result.outcomes if isinstance(result, Items) else []
+        unix_ms = self.ledger.now_ms + self.ledger.unix_offset_ms
         match command, result:
             case commands.Send(), _:
                 self._send(name, command.messages, result)
@@ -102,9 +104,9 @@ class Audit:
             case commands.Describe(), Statuses(found):
                 self._describe(name, command, found)
             case commands.Redrive(), commands.Redriven(count):
-                self._move(count, command.began_unix_ms)
+                self._move(count, command.began_unix_ms or unix_ms)
             case commands.Repair(), _:
-                self._move(refusals.count(None), 0)
+                self._move(refusals.count(None), unix_ms)
             case commands.Purge(), _:
                 self._purge()
             case commands.Configure(), _:
@@ -139,12 +141,15 @@ class Audit:
                     times_ms = (*message.deadline_ms, message.options.expires_unix_ms - entry.unix_offset_ms)
                     message.deadline_ms = min(times_ms), max(times_ms)
         self._note_backlogs()
+        for message in ledger.live if ledger.awaited else ():
+            ledger.note_returns(message)
+        before_ms = ledger.now_ms
         self._latest_unix_ms = entry.now_ms + max(entry.unix_offset_ms, ledger.unix_offset_ms)
         ledger.seq, ledger.now_ms, ledger.unix_offset_ms = entry.seq, entry.now_ms, entry.unix_offset_ms
         ledger.unix_offsets_ms.add(entry.unix_offset_ms)
         for message in ledger.live:
             if ledger.version > 4:
-                ledger.prolong(message)
+                ledger.prolong(message, before_ms)
             if self._evidence and not ledger.possible_ends(message):
                 message.alive_ms = entry.now_ms
         ledger.recent = [one for one in ledger.recent if one[0] > entry.now_ms - 1_000 - RATE_SLACK_MS]
@@ -173,7 +178,8 @@ class Audit:
         for message in ledger.courses:
             if (old.backoff_ms, old.backoff_max_ms) != (new.backoff_ms, new.backoff_max_ms):
                 message.backoff_ms = 0, BACKOFF_MS_MAX
-            if old.status_ms != new.status_ms:
+            stays_known = message.version > 4 and message.ends == {"dead-lettered"} and old.status_ms and new.status_ms
+            if old.status_ms != new.status_ms and not stays_known:
                 message.known_from_seq = inf
                 message.may_be_task = not message.dead_letter
         ledger.settings = settings
@@ -207,7 +213,7 @@ class Audit:
         for reference in message.references:
             for reader, dependency in ledger.awaited.get((message.group, reference), ()):
                 assert dependency.followers is not None
-                dependency.followers.append(message)
+                dependency.followers += [] if message in dependency.followers else [message]
                 ledger.add_reader(message, reader, is_certain=False)
         if message.options is NO_OPTIONS and not ledger.settings.rules.status_ms:
             self._had_plain = True
@@ -218,7 +224,7 @@ class Audit:
         if message.options.name:
             ledger.names[message.group, message.options.name] = message
         if message.options.unique_key:
-            self._unique[message.group, message.options.unique_key] = message
+            self._unique.setdefault((message.group, message.options.unique_key), []).append(message)
 
     def _send(self, name: OperationId, contents: list[Content], result: Result | None) -> None:
         ledger, added = self.ledger, []
@@ -233,8 +239,7 @@ class Audit:
                 and self._evidence
                 and answer not in self._evidence.appeared
             ):
-                holder = self._unique.get((message.group, message.options.unique_key))
-                answer = holder.id if holder else "nothing"
+                answer = next((one.id for one in self._possible_holders(message) if one), "nothing")
                 ledger.reached["a schedule's run is left out"] += 1
             if self._goes_by_key(message, answer) and answer not in self._possible_ids(message):
                 ledger.report("unique", f"{message} got the id of {ledger.messages.get(answer, 'a new message')}")
@@ -251,7 +256,7 @@ class Audit:
         ledger = self.ledger
         if not ledger.settings.fifo:
             return True
-        holder = self._unique.get((message.group, message.options.unique_key))
+        holder = self._unique.get((message.group, message.options.unique_key), [None])[-1]
         if (
             ledger.version < 5
             or not message.options.unique_key
@@ -262,24 +267,35 @@ class Audit:
         return all(one.id != answer for one in same)
 
     def _possible_ids(self, message: Message) -> set[str]:
-        ledger, unique_ms = self.ledger, self.ledger.settings.rules.unique_ms
-        holder = self._unique.get((message.group, message.options.unique_key))
-        if holder and holder.version > 4 and message.options.unique_key.startswith(EXCLUSIVE_KEY_PREFIX):
-            is_late = 0 < unique_ms <= ledger.now_ms - holder.sent_ms or ledger.settings.fifo
-            ledger.reached["only an exclusive key keeps a task out"] += is_late and not ledger.possible_ends(holder)
-            unique_ms = 0
-        if holder is None or (holder.sent_ms + unique_ms <= ledger.now_ms if unique_ms else holder.ends):
-            return {message.id}
-        return {holder.id, message.id} if not unique_ms and ledger.possible_ends(holder) else {holder.id}
+        return {(holder or message).id for holder in self._possible_holders(message)}
+
+    def _possible_holders(self, message: Message) -> list[Message | None]:
+        """None: its key may be free. An exclusive key is held until all the tasks that have taken it have ended."""
+        ledger, unique_ms, key = self.ledger, self.ledger.settings.rules.unique_ms, message.options.unique_key
+        holders: list[Message | None] = []
+        for holder in reversed(self._unique.get((message.group, key), [])):
+            is_exclusive = holder.version > 4 and key.startswith(EXCLUSIVE_KEY_PREFIX)
+            if unique_ms and not is_exclusive:
+                is_newest = holder is self._unique[message.group, key][-1]
+                return [holder] if is_newest and holder.sent_ms + unique_ms > ledger.now_ms else [*holders, None]
+            if not ledger.possible_ends(holder):
+                is_late = 0 < unique_ms <= ledger.now_ms - holder.sent_ms or ledger.settings.fifo
+                ledger.reached["only an exclusive key keeps a task out"] += is_exclusive and is_late
+                return [*holders, holder]
+            holders += [] if holder.ends else [holder]
+            if not is_exclusive:
+                break
+        return [*holders, None]
 
     def _dependency(self, message: Message, reference: str) -> Dependency:
         ledger = self.ledger
         other = ledger.look_up(reference, message.group)
         if other is None or other.group != message.group:
-            return Dependency(None, may_fail=True)
+            return Dependency(None, may_fail=True, references={reference})
         is_known = ledger.must_know(other) and message.known_from_seq <= ledger.seq
         ledger.add_reader(other, message, is_certain=is_known)
-        return Dependency(other, may_fail=not is_known, is_direct=is_known)
+        references = {other.id} if is_known else {other.id, reference}
+        return Dependency(other, may_fail=not is_known, references=references, is_direct=is_known)
 
     def _recur(self, name: OperationId, command: commands.Recur) -> None:
         ledger, after_ms = self.ledger, command.after_unix_ms
@@ -296,7 +312,8 @@ class Audit:
         self._send(name, command.messages, None)
 
     def _accept(self, name: OperationId, command: commands.Accept) -> None:
-        ledger, redriven = self.ledger, []
+        ledger = self.ledger
+        redriven: dict[Message, list[Message | None]] = {}
         for place, one in enumerate(command.messages):
             identity, content = message_id(*one.message_id), one.content
             # only a redrive lets a message come twice
@@ -304,19 +321,23 @@ class Audit:
                 continue
             self._accepted.add((command.source, one.number))
             if one.copy:
+                if identity in ledger.messages:
+                    ledger.report("notices", f"{content.body[:80]} has the id of {ledger.messages[identity]}")
                 message = self._make(identity, content, content.task or NO_OPTIONS, content.delay_ms or 0)
             elif one.redriven:
                 message = self._redriven(identity if one.resumes else message_id(*name, place), one)
-                redriven.append(message)
+                # a FIFO queue without statuses leaves it to the group's order
+                waits = ledger.version > 4 and (ledger.settings.rules.status_ms or not ledger.settings.fifo)
+                redriven[message] = self._possible_holders(message) if waits else [None]
             else:
                 message = self._make(identity, content, NO_OPTIONS, 0)
                 message.dead_letter = True
             self._add(message)
-        for place, message in enumerate(redriven if ledger.settings.rules.status_ms else ()):
-            resumption.link(ledger, message, redriven[place + 1 :])
+        for place, (message, holders) in enumerate(redriven.items()):
+            resumption.link(ledger, message, list(redriven)[place + 1 :], holders)
 
     def _redriven(self, identity: str, arrival: commands.OutboxMessage) -> Message:
-        """It keeps what it has asked for, except for times and its unique key."""
+        """``check_arrival`` judges the dependencies, times and key that it brings."""
         ledger, former = self.ledger, self.ledger.messages[message_id(*arrival.message_id)]
         assert self._evidence is not None
         if (move := self._evidence.moves.get(arrival.number)) is None:
@@ -327,7 +348,9 @@ class Audit:
         options, brought = former.options, arrival.content.task
         if brought is not None:
             options = TaskOptions(options.priority, name=options.name, reply_to=options.reply_to)
-            options = msgspec.structs.replace(options, after=brought.after, unmet_unix_ms=brought.unmet_unix_ms)
+            if ledger.settings.rules.status_ms or not brought.unmet_unix_ms:  # any other queue only holds it
+                kept = ("after", "unmet_unix_ms", "delay_until_unix_ms", "expires_unix_ms", "unique_key")
+                options = msgspec.structs.replace(options, **{name: getattr(brought, name) for name in kept})
         return self._make(identity, arrival.content, options, 0)
 
     def _move(self, count: int, began_unix_ms: int) -> None:
@@ -338,7 +361,7 @@ class Audit:
         if len(numbers) < count:
             ledger.report("lost", f"of {count} redriven messages, {len(numbers)} have arrived")
         for number in numbers:
-            evidence.moves[number] = Move(ledger.version, ledger.now_ms + ledger.unix_offset_ms, began_unix_ms)
+            evidence.moves[number] = Move(ledger.version, began_unix_ms)
             ledger.is_redriven, message = True, ledger.messages[message_id(*evidence.redriven[number])]
             if message.ends or message.in_flight_until_ms > ledger.now_ms:
                 ledger.report("redrives", f"{message} was moved while it was in flight, or after its end")
@@ -367,12 +390,7 @@ class Audit:
 
     def _identify(self, received: Received) -> Message | None:
         ledger = self.ledger
-        message = course = ledger.messages.get(message_id(*received.message_id))
-        while course is not None:  # the notices of a task's courses have one id
-            is_new = not (course.key or course.ends) and received.key not in self._by_key
-            if course.key == received.key or (is_new and course.content.body == received.content.body):
-                message = course
-            course = course.former
+        message = ledger.messages.get(message_id(*received.message_id))
         if message is None or message.content.body != received.content.body:
             check = "schedules" if "shadowq.schedule" in attributes_of(received.content) else "unexpected"
             ledger.report(check, f"{received.content.body} came, and should not exist")

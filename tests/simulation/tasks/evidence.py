@@ -26,10 +26,9 @@ class Applied(NamedTuple):
 
 
 class Move(NamedTuple):
-    """How a dead letter has left its dead-letter queue. ``began_unix_ms``: 0 unless a redrive took it."""
+    """How a dead letter has left its dead-letter queue. An operator's move is a redrive that begins with it."""
 
     version: int
-    unix_ms: int
     began_unix_ms: int
 
 

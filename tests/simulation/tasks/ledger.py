@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from itertools import takewhile
 
 from shadowq.protocol.commands import Content, Settings
 from shadowq.protocol.tasks import NO_LIMITS, Action, Limits, TaskOptions
@@ -27,10 +28,16 @@ class Dependency:
 
     other: Message | None
     may_fail: bool
+    references: set[str]
+    """What it may be called when its task leaves the queue."""
     is_direct: bool = False
     """It is certain that the end of ``other`` counts."""
     followers: list[Message] | None = None
     """If a redriven task may wait for the next task of an id or name to end: those that it could be."""
+    returned: Message | None = None
+    """The follower that it certainly waits for, once that is in the queue and not blocked itself."""
+    is_optional: bool = False
+    """``other`` may have given up its exclusive key before the task came, which then does not wait for it."""
 
     @property
     def candidates(self) -> list[Message]:
@@ -166,7 +173,9 @@ class Ledger:
                 ends.add(self.failure(rules.on_deadline, "expired"))
             if self.is_exhausted(message):
                 ends.add("dead-lettered")
-        if rules.on_failed_dependency is not Action.RUN:
+        if rules.on_failed_dependency is not Action.RUN and not (
+            self.fails_last(message) and self.waits_for_live_task(message)
+        ):
             for one in message.dependencies:
                 if one.may_fail or any(self.possible_ends(other) - {"done"} for other in one.candidates):
                     ends.add(self.failure(rules.on_failed_dependency, "dropped"))
@@ -185,6 +194,10 @@ class Ledger:
                 ends.add("expired")
         return ends
 
+    def fails_last(self, message: Message) -> bool:
+        """Whether a failed dependency ends it only once the others have ended."""
+        return self.settings.fifo and message.version > 4
+
     def failure(self, action: Action, if_dropped: str) -> str:
         return "dead-lettered" if action is Action.DEAD_LETTER and self.settings.dead_letter_queue else if_dropped
 
@@ -198,20 +211,23 @@ class Ledger:
             del self.live[message]
         message.ends = ends
 
-    def ended_unix_ms(self, message: Message) -> tuple[int, int]:
+    def left_ms(self, message: Message) -> tuple[int, int]:
         """If it has ended."""
-        latest_ms = message.ended_ms[1] if message.ends else self.now_ms
-        return max(message.alive_ms, message.ended_ms[0]) + min(self.unix_offsets_ms), latest_ms + max(
-            self.unix_offsets_ms
-        )
+        return max(message.alive_ms, message.ended_ms[0]), message.ended_ms[1] if message.ends else self.now_ms
+
+    def ended_unix_ms(self, message: Message) -> tuple[int, int]:
+        earliest_ms, latest_ms = self.left_ms(message)
+        return earliest_ms + min(self.unix_offsets_ms), latest_ms + max(self.unix_offsets_ms)
 
     # --- retention periods -----------------------------------------------------------------------------------------
 
     def may_be_over(self, message: Message) -> bool:
         return message.retained_from_ms[0] + self.settings.retention_ms <= self.now_ms
 
-    def prolong(self, message: Message) -> None:
-        """Time has passed, since version 5."""
+    def prolong(self, message: Message, before_ms: int) -> None:
+        """Time has passed since the entry at ``before_ms``. Since version 5. Older messages come first."""
+        if self.settings.fifo and message.may_be_task and self.may_be_over(message):
+            self._follow_head(message, before_ms)
         retention_ms, (earliest_ms, latest_ms) = self.settings.retention_ms, message.retained_from_ms
         if message.may_be_task and self.may_be_over(message) and message.in_flight_until_ms > self.now_ms:
             latest_ms = max(latest_ms, message.in_flight_until_ms - retention_ms)
@@ -219,9 +235,26 @@ class Ledger:
         if not self.is_released(message) and self.now_ms > earliest_ms + retention_ms // 2:
             latest_ms = max(latest_ms, self.now_ms)
             # if it can only be released or fail from now on, it will have half a period at least
-            is_plain = not message.expires_as_before and all(one.followers is None for one in message.dependencies)
-            if is_plain and self.waits_for_live_task(message):
+            is_plain = all(one.followers is None or one.returned for one in message.dependencies)
+            if is_plain and not message.expires_as_before and self.waits_for_live_task(message):
                 earliest_ms = self.now_ms - retention_ms // 2
+        message.retained_from_ms = earliest_ms, latest_ms
+
+    def _follow_head(self, message: Message, before_ms: int) -> None:
+        """A period that is over is moved to that of the group's head. With late timers, a receive may come first."""
+        retention_ms, (earliest_ms, latest_ms) = self.settings.retention_ms, message.retained_from_ms
+        group = (one for one in self.live if one.group == message.group)
+        earlier = list(takewhile(lambda one: one is not message, group))
+        is_task = message.is_task and not message.expires_as_before and message.known_from_seq < self.seq
+        was_kept = self.prompt and is_task and earliest_ms + retention_ms > before_ms
+        if was_kept and earlier and not self.possible_ends(earlier[0]):
+            self.reached["a task lasts as long as the head of its group"] += 1
+            is_over = latest_ms + retention_ms <= self.now_ms
+            earliest_ms = max(self.now_ms - retention_ms + 1, earlier[0].retained_from_ms[0] if is_over else 0)
+        for head in earlier:
+            latest_ms = max(latest_ms, head.retained_from_ms[1])
+            if not self.possible_ends(head):
+                break
         message.retained_from_ms = earliest_ms, latest_ms
 
     def renew(self, message: Message) -> None:
@@ -238,7 +271,19 @@ class Ledger:
     # --- dependencies ----------------------------------------------------------------------------------------------
 
     def waits_for_live_task(self, message: Message) -> bool:
-        return any(one.is_direct and one.other and not self.possible_ends(one.other) for one in message.dependencies)
+        awaited = (one.other if one.is_direct else one.returned for one in message.dependencies)
+        return any(other and not self.possible_ends(other) for other in awaited)
+
+    def note_returns(self, message: Message) -> None:
+        """A dependency that has come back spares only a task that has not expired before."""
+        for one in message.dependencies:
+            if one.returned or one.may_fail or not one.followers or len(one.followers) > 1:
+                continue
+            (follower,) = one.followers
+            is_certain = one.other in {None, follower} and one.references == {follower.id} and message.version > 4
+            if is_certain and self.is_released(follower) and not any(map(self.possible_ends, (message, follower))):
+                one.returned = follower
+                self.reached["a task is spared for a dependency that came later"] += 1
 
     def is_released(self, message: Message) -> bool:
         """Whether it certainly waits for no dependency any more, unless one has made it fail."""
@@ -251,6 +296,8 @@ class Ledger:
         return followers is None or any(one.ends == {"done"} and one.ended_seq < self.seq for one in followers)
 
     def may_be_met(self, dependency: Dependency) -> bool:
+        if dependency.is_optional:
+            return True
         if self.settings.rules.on_failed_dependency is Action.RUN:
             return dependency.may_fail or any(map(self.possible_ends, dependency.candidates))
         return any("done" in one.ends for one in dependency.candidates)

@@ -19,7 +19,7 @@ SENDING = f"{NODE}/machine/commands/sending.py"
 HANDLES = f"{NODE}/machine/commands/delete_and_visibility.py"
 RETENTION = f"{NODE}/machine/tasks/retention.py"
 ENDED = f"{NODE}/machine/tasks/ended_tasks.py"
-STATE = f"{NODE}/machine/state.py"
+RESUMING = f"{NODE}/machine/tasks/resuming.py"
 RUNS = f"{MANAGER}/shard/schedule_runs.py"
 
 _FAULTS = (
@@ -76,8 +76,8 @@ _FAULTS = (
     (
         "unique: a receive frees the key",
         ENQUEUE,
-        "if until_ms > state.now_ms else None",
-        "if until_ms > state.now_ms and not ((task := state.find(key)) and task.delivery.number) else None",
+        "state.index.tasks[key])) > state.now_ms:",
+        "state.index.tasks[key])) > state.now_ms and not ((task := state.find(key)) and task.delivery.number):",
     ),
     ("unique: the key is free early", ENQUEUE, "state.now_ms + unique_ms if", "state.now_ms + unique_ms // 2 if"),
     ("schedules: late runs are not made up", RUNS, "unix_ms - self._settings.retention_ms", "unix_ms - 500"),
@@ -144,15 +144,15 @@ _WORKFLOW_FAULTS = (
     (
         "dead letters: an expired task is dropped",
         RETENTION,
-        "Action.DEAD_LETTER if is_task else",
-        "Action.DROP if is_task else",
+        "Action.DEAD_LETTER if _has_new_rules(state, task) else",
+        "Action.DROP if _has_new_rules(state, task) else",
     ),
-    ("dead letters: a task expires in flight", RETENTION, "if is_task and _is_running(state, task):", "if False:"),
+    ("dead letters: a task expires in flight", RETENTION, "if task.phase is Phase.IN_FLIGHT and", "if False and"),
     (
         "dead letters: a task expires while its dependency lives",
         RETENTION,
-        "elif is_task and _waits_for_live_task(state, task):",
-        "elif False:",
+        "any(_may_release(state, key) for key in task.waits_for) or _has_active_parent(state, task)",
+        "False",
     ),
     ("dead letters: a release renews no period", DEPENDENCIES, "retention.outlast(state, task, state.now_ms)", "pass"),
     ("dead letters: a retry renews no period", RETENTION, "if is_limited or report.snoozed", "if report.snoozed"),
@@ -162,25 +162,25 @@ _WORKFLOW_FAULTS = (
     (
         "redrives: a task gets a new id",
         f"{MANAGER}/outbox_delivery.py",
-        "resumes=one.redriven and bool(one.source)",
+        "resumes=True",
         "resumes=False",
     ),
     (
         "redrives: dependencies stay behind",
-        "shadowq/protocol/tasks.py",
-        "after=self.after if self.unmet_unix_ms else (),",
+        RESUMING,
+        "after=options.after, ",
         "",
     ),
     (
         "redrives: their beginning is ignored",
-        STATE,
-        "max(options.unmet_unix_ms, began_ms) if",
-        "options.unmet_unix_ms if",
+        RESUMING,
+        "max(options.unmet_unix_ms, began_unix_ms)",
+        "options.unmet_unix_ms",
     ),
     (
         "dependencies: a redriven task waits for no dead letter",
         DEPENDENCIES,
-        "_wait_for(state, task, placeholder(task.group_id, reference))",
+        "_wait_for(state, task, placeholder(task.group_id, ids[-1]))",
         "pass",
     ),
     (
@@ -205,16 +205,16 @@ _WORKFLOW_FAULTS = (
     (
         "dead letters: a queue without statuses looks at dependencies",
         ENQUEUE,
-        " and (rules.status_ms or not options.unmet_unix_ms)",
-        "",
+        "if not state.settings.rules.status_ms and options.unmet_unix_ms:",
+        "if False:",
     ),
-    ("status: a dead letter's is forgotten", ENDED, "since_ms += max(0, DEAD_LETTER_MS_MAX - status_ms)", "pass"),
+    ("status: a dead letter's is forgotten", ENDED, "_redrivable_ms(state, status)) > 0", "0) > 0"),
     ("status: a dependency's is forgotten", ENDED, "status_ms and _may_run(state, reader)", "status_ms and False"),
     (
         "status: a dead letter keeps none of its dependencies",
         ENDED,
-        "return ended[1].unix_ms + DEAD_LETTER_MS_MAX >",
-        "return 0 >",
+        "_redrivable_ms(state, ended[1]) > 0",
+        "False",
     ),
     ("status: a dependency's is kept for ever", ENDED, "status_ms and _may_run(state, reader)", "status_ms"),
     (
@@ -242,9 +242,33 @@ _WORKFLOW_FAULTS = (
         "(Submit if with_options else Send)(command.messages)",
         "Send([Content(one.body, one.attributes, one.group_id, one.deduplication_id) for one in command.messages])",
     ),
+    ("redrives: a task brings names", DEPENDENCIES, "Parents(tuple(ids))", "Parents(options.after)"),
+    ("redrives: a met dependency comes back", RESUMING, " if not _has_succeeded(index, one)", ""),
+    ("redrives: a delay is lost", RESUMING, "if task.due_ms > now_ms else 0", "if False else 0"),
+    ("redrives: a deadline is lost", RESUMING, "if task.expires_ms <= now_ms:", "if True:"),
+    ("dead letters: a FIFO task fails at once", DEPENDENCIES, "if failure and task.waits_for:", "if False:"),
+    (
+        "dead letters: a task expires though its dependency is back",
+        RETENTION,
+        " or _has_active_parent(state, task)",
+        "",
+    ),
+    ("dead letters: a task expires before its head", RETENTION, "if state.settings.fifo:", "if False:"),
+    ("dependencies: a key's holder is ignored", ENQUEUE, "options) if waits else", "options) if False else"),
+    ("redrives: an exclusive key is lost", RESUMING, "options.unique_key.startswith(EXCLUSIVE_KEY_PREFIX)", "False"),
+    ("unique: a holder loses its key for good", ENQUEUE, " and not former[2]:", " and False:"),
+    (
+        "notices: all of a task have one id",
+        COPIES,
+        "{status.message_id} {task.key} {task.sent_ms}",
+        "{status.message_id}",
+    ),
+    ("results: a brief status gives no reason", f"{NODE}/machine/tasks/status.py", "reason=RESULT_LEFT_OUT, ", ""),
 )
 """Against the rules of version 5, which half of the seeds meet."""
 
+_CAME_FIRST = "test_a_task_that_came_back_first_does_not_expire_before_its_dependency"
+_HOLDER = "test_a_redriven_task_waits_for_the_holder_of_its_key_and_takes_it_over"
 _SCRIPTS = {
     "dead letters: a release renews no period": "test_a_release_renews_a_retention_period",
     "dead letters: a retry renews no period": "test_which_retries_renew_a_retention_period",
@@ -252,6 +276,17 @@ _SCRIPTS = {
     "expiry: every retry renews the period": "test_which_retries_renew_a_retention_period",
     "status: a task waits for what has failed again": "test_a_redriven_task_fails_if_its_dependency_has_failed_again",
     "status: a dead letter keeps none of its dependencies": "test_a_dead_letter_keeps_the_status_of_its_dependency",
+    "redrives: a task brings names": "test_a_reused_name_releases_no_redriven_task",
+    "redrives: a met dependency comes back": "test_a_dependency_that_has_succeeded_stays_behind",
+    "redrives: a delay is lost": "test_a_redriven_task_that_was_waiting_keeps_its_times",
+    "redrives: a deadline is lost": "test_a_redriven_task_that_was_waiting_keeps_its_times",
+    "dead letters: a FIFO task fails at once": "test_a_fifo_task_fails_after_all_its_dependencies",
+    "dead letters: a task expires though its dependency is back": _CAME_FIRST,
+    "dead letters: a task expires before its head": "test_a_fifo_task_lasts_as_long_as_its_head",
+    "dependencies: a key's holder is ignored": _HOLDER,
+    "redrives: an exclusive key is lost": _HOLDER,
+    "unique: a holder loses its key for good": _HOLDER,
+    "notices: all of a task have one id": "test_each_end_has_a_notice_of_its_own",
 }
 """Few seeds show these."""
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from shadowq.protocol.commands import Received, Refusal
-from shadowq.protocol.tasks import Course, Status
+from shadowq.protocol.tasks import RESULT_LEFT_OUT, Course, Status
 from tests.simulation.tasks.ledger import Ledger, Message
 
 PRIORITY_STEPS = 4
@@ -153,6 +153,8 @@ def check_status(ledger: Ledger, message: Message | None, status: Status | None,
     elif status is not None and message is not None:
         is_apart = message.ended_version > 4 and len(message.result) > ledger.bounds["inline_result"]
         check_fields(ledger, "status", message, status.for_clients(), with_result=not (brief and is_apart))
+        if (status.reason == RESULT_LEFT_OUT) != (brief and is_apart and state == "done"):
+            ledger.report("results", f"{message} has the reason {status.reason!r}")
         ledger.reached[f"a result that is kept apart is {'left out' if brief else 'read'}"] += is_apart
         if message.ends and message.ended_ms[1] + ledger.settings.rules.status_ms < ledger.now_ms:
             ledger.reached[

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from shadowq.protocol.commands import OutboxMessage
-from shadowq.protocol.tasks import Action, TaskOptions
+from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX, Action, TaskOptions
 from tests.simulation.tasks import promises
 from tests.simulation.tasks.evidence import Move
 from tests.simulation.tasks.ledger import Dependency, Ledger, Message
@@ -15,34 +15,91 @@ def check_arrival(ledger: Ledger, former: Message, arrival: OutboxMessage, move:
     # during an upgrade, a manager may not know the new version yet
     if arrival.resumes != keeps_statuses and (arrival.resumes or ledger.first_version > 4):
         ledger.report("redrives", f"{former} {'keeps' if arrival.resumes else 'loses'} its id")
-    if not keeps_statuses or move.version < 5:
+    if move.version < 5:
         return
-    options = arrival.content.task or TaskOptions()
-    is_met = all(ledger.may_be_met(one) for one in former.dependencies)
-    if not options.after:
-        if not is_met:
+    options, key = arrival.content.task or TaskOptions(), former.options.unique_key
+    if options.unique_key != (key if key.startswith(EXCLUSIVE_KEY_PREFIX) else "") and (
+        keeps_statuses or not options.unmet_unix_ms
+    ):
+        ledger.report("redrives", f"{former} has brought the key {options.unique_key!r}")
+    if not keeps_statuses:
+        return
+    if not options.unmet_unix_ms:
+        if not all(map(ledger.may_be_met, former.dependencies)):
             ledger.report("redrives", f"{former} has left its dependencies behind")
-    elif options.after != former.options.after or former.receives > former.unstarted:
-        ledger.report("redrives", f"{former} has brought the dependencies {options.after}, which it did not wait for")
-    else:
-        earliest_ms, latest_ms = (max(move.began_unix_ms, one) for one in ledger.ended_unix_ms(former))
-        # of a task that was not blocked at version 5, the dead-letter queue only knows that nobody has begun it
-        is_guess = (is_met or former.version < 5) and options.unmet_unix_ms == (move.began_unix_ms or move.unix_ms)
-        if not (is_guess or earliest_ms <= options.unmet_unix_ms <= latest_ms):
-            ledger.report("redrives", f"{former} forgives failures until {options.unmet_unix_ms}, not {latest_ms}")
+        if options.after or options.delay_ms or options.delay_until_unix_ms or options.expires_unix_ms:
+            ledger.report("redrives", f"{former} did not wait, but has brought {options}")
+        return
+    # Version 4 has kept no ids, and of its dead letters it is only known whether somebody has begun them.
+    is_as_sent = former.version < 5 and options.after == former.options.after and former.receives <= former.unstarted
+    if is_as_sent and options.unmet_unix_ms == move.began_unix_ms and not options.expires_unix_ms:
+        return
+    if not (is_as_sent or (_may_have_waited(ledger, former) and _may_bring(ledger, former, options.after))):
+        ledger.report(
+            "redrives", f"{former} has brought the dependencies {options.after}, which are not its unmet ones"
+        )
+    earliest_ms, latest_ms = (max(move.began_unix_ms, one) for one in ledger.ended_unix_ms(former))
+    if not earliest_ms <= options.unmet_unix_ms <= latest_ms:
+        ledger.report("redrives", f"{former} forgives failures until {options.unmet_unix_ms}, not {latest_ms}")
+    _check_times(ledger, former, options)
 
 
-def link(ledger: Ledger, message: Message, later: list[Message]) -> None:
-    """``later``: the tasks that have arrived behind it in the same operation."""
+def _check_times(ledger: Ledger, former: Message, options: TaskOptions) -> None:
+    """A time stays if it had not passed when the task left."""
+    earliest_ms, latest_ms = ledger.left_ms(former)
+    delays = {former.due_ms + one for one in ledger.unix_offsets_ms if former.due_ms > earliest_ms}
+    if options.delay_ms or options.delay_until_unix_ms not in delays | ({0} if former.due_ms <= latest_ms else set()):
+        ledger.report("redrives", f"{former} is delayed until {options.delay_until_unix_ms}, not one of {delays}")
+    deadlines = {former.options.expires_unix_ms} if former.deadline_ms[1] > earliest_ms else set()
+    if options.expires_unix_ms not in deadlines | ({0} if former.deadline_ms[0] <= latest_ms else set()):
+        ledger.report("redrives", f"{former} has brought the deadline {options.expires_unix_ms}")
+    ledger.reached["a redriven task keeps its delay"] += options.delay_until_unix_ms > 0
+    ledger.reached["a redriven task keeps its deadline"] += options.expires_unix_ms > 0
+
+
+def _may_have_waited(ledger: Ledger, former: Message) -> bool:
+    """With tiny budgets, a task learns late that its dependencies have succeeded."""
+    return any(not (ledger.prompt and _had_succeeded(ledger, former, one)) for one in former.dependencies)
+
+
+def _may_bring(ledger: Ledger, former: Message, after: tuple[str, ...]) -> bool:
+    """Whether these can be its dependencies, in their order and without those that had succeeded."""
+    counts = {0}  # how many of them the dependencies so far may account for
+    for one in former.dependencies:
+        brought = {count + 1 for count in counts if one.references.intersection(after[count : count + 1])}
+        counts = counts if one.is_optional or _may_have_succeeded(ledger, former, one) else set()
+        counts |= set() if _had_succeeded(ledger, former, one) else brought
+    return len(after) in counts
+
+
+def _had_succeeded(ledger: Ledger, former: Message, dependency: Dependency) -> bool:
+    """Certainly, before ``former`` left."""
+    other = dependency.other if dependency.is_direct else dependency.returned
+    if ledger.prompt and not (dependency.other or dependency.may_fail) and len(dependency.followers or ()) == 1:
+        (other,) = dependency.candidates
+    return other is not None and other.ends == {"done"} and other.ended_ms[1] < ledger.left_ms(former)[0]
+
+
+def _may_have_succeeded(ledger: Ledger, former: Message, dependency: Dependency) -> bool:
+    """An id also stands for later courses, and for a task of another group."""
+    others = [*dependency.candidates, *filter(None, map(ledger.messages.get, dependency.references))]
+    return any("done" in one.ends and one.ended_ms[0] <= ledger.left_ms(former)[1] for one in others)
+
+
+def link(ledger: Ledger, message: Message, later: list[Message], holders: list[Message | None]) -> None:
+    """``later``: the tasks that have arrived behind it in the same operation. ``holders``: who may have had its key."""
     ways = [_ways(ledger, message, reference, later) for reference in message.options.after]
     for reference, (other, possible) in zip(message.options.after, ways, strict=True):
-        dependency = Dependency(other if "direct" in possible else None, "fails" in possible)
+        references = {other.id} if other else set()
+        references |= set() if other and ledger.must_know(other) else {reference}
+        dependency = Dependency(other if "direct" in possible else None, "fails" in possible, references)
         dependency.is_direct = possible == {"direct"}
         if "awaits" in possible:
             dependency.followers = [
-                one for one in ledger.live if one.group == message.group and reference in one.references
+                one for one in ledger.live if one.group == message.group and references & one.references
             ]
-            ledger.awaited.setdefault((message.group, reference), []).append((message, dependency))
+            for one in sorted(references):
+                ledger.awaited.setdefault((message.group, one), []).append((message, dependency))
             for follower in dependency.followers:
                 ledger.add_reader(follower, message, is_certain=False)
         message.dependencies.append(dependency)
@@ -50,15 +107,23 @@ def link(ledger: Ledger, message: Message, later: list[Message]) -> None:
             ledger.add_reader(other, message, is_certain=ledger.must_know(other))
         if len(possible) == 1:
             ledger.reached[f"a redriven task's dependency: {min(possible)}"] += 1
+    is_certain = len(holders) == 1
+    for holder in filter(None, holders):
+        is_direct = is_certain and ledger.must_know(holder)
+        may_fail = is_certain and not is_direct
+        message.dependencies.append(Dependency(holder, may_fail, {holder.id}, is_direct, is_optional=not is_certain))
+        ledger.add_reader(holder, message, is_certain=is_direct)
+        ledger.reached["a redriven task waits for the holder of its key"] += is_direct
     action = ledger.settings.rules.on_failed_dependency
-    if action is not Action.RUN and any(possible == {"fails"} for _, possible in ways):
+    may_wait = ledger.fails_last(message) and any(one.other and not one.other.ends for one in message.dependencies)
+    if action is not Action.RUN and not may_wait and any(possible == {"fails"} for _, possible in ways):
         ledger.end(message, frozenset({ledger.failure(action, "dropped")}))
 
 
 def _ways(ledger: Ledger, message: Message, reference: str, later: list[Message]) -> tuple[Message | None, set[str]]:
     """The task that the reference means now, and what may come of it.
 
-    direct: that task's end counts. awaits: the next end of a task of that id or name does. fails: at once.
+    direct: that task's end counts. awaits: the next end of its id or unknown name does. fails: at once.
     """
     other, absent = ledger.look_up(reference, message.group), "fails" if ledger.settings.fifo else "awaits"
     if other is None or other.group != message.group:

@@ -86,6 +86,8 @@ def _audit(history: History, facts: QueueFacts, audit: Audit, log: Iterable[Appl
 
 def _check_logged(history: History, facts: QueueFacts, shards: list[Ledger]) -> None:
     published = Counter(message.id for ledger in shards for message in ledger.published)
+    for ledger in shards:  # a send also gets the id of a redriven task that has its key, and that id may be new
+        published.update({one.id for one in ledger.courses if one.options.unique_key} - published.keys())
     for op, identity, body in acknowledged(history):
         count = published[message_id(*identity)]
         if op.queue == facts.queue and count != 1:
