@@ -160,9 +160,11 @@ test-long: $(READY) postgresql brokers ## the tests marked "slow" or "long"; ove
 
 # For a seed that fails, this prints the command to replay it: see docs/simulation.md.
 MINUTES ?= 10
+TASK_MINUTES ?= 3
 JOBS ?= $(shell nproc 2>/dev/null || echo 2)
 sim: $(READY) ## deterministic simulation with faults (MINUTES=10 JOBS=2, or ARGS="--seeds 1-10000")
 	$(BIN)/python -m tests.simulation --jobs $(JOBS) $(if $(ARGS),$(ARGS),--minutes $(MINUTES) --start $$(date +%s))
+	$(if $(ARGS),,$(BIN)/python -m tests.simulation --jobs $(JOBS) --profile tasks --minutes $(TASK_MINUTES) --start $$(date +%s))
 
 # For another version of PostgreSQL, put its initdb first on the PATH.
 test-postgresql: $(READY) postgresql ## the PostgreSQL store, and the drills with every node on it
