@@ -9,6 +9,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from shadow_nodes.core.machine import Machine
+from shadow_nodes.core.machine.tasks import resuming
 from shadowq.protocol.commands import (
     Accept,
     Act,
@@ -156,7 +157,7 @@ class RedriveHistories(TaskHistories):
         message = replace(message, number=self.returned, source="here", sent_ms=message.sent_ms + self.unix_offset_ms)
         if not message.redriven and self.chance.random() < 0.25:
             return message
-        content = replace(message.content, task=message.content.task and message.content.task.lasting())
+        content = replace(message.content, task=message.content.task and resuming.redriven(message.content.task))
         return replace(message, content=content, redriven=True, resumes=self.rules.status_ms > 0)
 
     def command(self, drawn: Any) -> Any:

@@ -14,9 +14,10 @@ from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.machine.checkpoints import btree
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import ended_tasks, timers
+from shadow_nodes.core.machine.tasks.task_index import is_placeholder, placeholder
 from shadowq.protocol.browsing import Browse, Cursor, Filter
 from shadowq.protocol.commands import Batch, Entry, Receive, Received, Redrive, Settle, Statuses, Tick, Upgrade
-from shadowq.protocol.tasks import Phase, TaskRules
+from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX, Phase, TaskRules
 from tests.unit.shadow_nodes.core.machine.histories import RETENTION_MS, Histories, dense_steps
 from tests.unit.shadow_nodes.core.machine.machine_driver import RowStore, make_all_contents_large
 from tests.unit.shadow_nodes.core.machine.task_histories import RedriveHistories, TaskHistories
@@ -73,6 +74,20 @@ def check_index(state: State) -> None:
     assert dict(index.ended_timers.items()).keys() == {(since_ms, one) for one, (since_ms, _) in ended.items()}
     assert dict(index.results.items()).keys() == {one for one, (_, status) in ended.items() if status.result_apart}
     assert {one for (one, _), _ in index.readers.items()} <= {*ended, *(task.id for task in tasks)}
+    parents = dict(index.parents.items())
+    assert parents.keys() <= {task.key for task in in_phase[Phase.BLOCKED]}
+    assert len(parents) == (index.blocked if state.version > 4 else 0), "no history is upgraded to 5 under way"
+    assert state.settings.fifo or not any(one.failure for one in parents.values())
+    for task in in_phase[Phase.BLOCKED] if parents else ():
+        ids = parents[task.key].ids
+        for key in task.waits_for:
+            other = index.tasks.get(key)
+            assert other is None or other.id in ids
+            assert not is_placeholder(key) or key in {placeholder(task.group_id, one) for one in ids}
+    holders = {key for _, (key, _, until_ms) in index.unique.items() if not until_ms}
+    assert holders <= {task.key for task in tasks if task.unique_key}
+    if state.version > 4:
+        assert holders >= {task.key for task in tasks if task.unique_key.startswith(EXCLUSIVE_KEY_PREFIX)}
 
 
 def check_entry(state: State, entry: Entry, results: list[object], ready: int, delivered: dict[str, int]) -> None:
