@@ -10,7 +10,7 @@ from shadow_nodes.core.machine import dead_letters, fan_out
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import bridge_loans, ended_tasks, priority_lanes
 from shadow_nodes.core.machine.tasks.status import look_up, status_of
-from shadow_nodes.core.machine.tasks.task_index import Task, displaced, is_placeholder
+from shadow_nodes.core.machine.tasks.task_index import Task, is_placeholder
 from shadowq.protocol import versions
 from shadowq.protocol.commands import Cancel, Items, Refusal
 from shadowq.protocol.tasks import Action, Phase, Status, releases_dependents
@@ -32,8 +32,6 @@ def end(state: State, task: Task, phase: Phase, reason: str = "", result: str = 
         index.dead_letters.pop((task.group_id, key))
     if task.unique_key and (holder := index.unique.get((task.group_id, task.unique_key))) and holder[0] == key:
         index.unique.pop((task.group_id, task.unique_key))
-    elif task.unique_key:
-        index.unique.pop((task.group_id, displaced(task.unique_key, key)))
     for other in task.waits_for:
         index.dependents.pop((other, key))
     state.table.drop(task)

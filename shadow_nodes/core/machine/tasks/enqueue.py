@@ -14,7 +14,7 @@ from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.machine.backlog.message import FRESH, Message
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import dependencies, priority_lanes, retention
-from shadow_nodes.core.machine.tasks.task_index import Task, displaced
+from shadow_nodes.core.machine.tasks.task_index import Task
 from shadowq.protocol import versions
 from shadowq.protocol.commands import Content
 from shadowq.protocol.ids import message_id
@@ -31,17 +31,17 @@ def holder_of_unique_key(state: State, content: Content) -> tuple[int, tuple[int
     """(key, id) of the message of which this one would be a duplicate."""
     if content.task is None or not content.task.unique_key:
         return None
-    for key, holder_id, until_ms in state.index.holders(content.group_id, content.task.unique_key):
-        if (until_ms or _may_run_until_ms(state, state.index.tasks[key])) > state.now_ms:
-            return key, holder_id
-    return None
-
-
-def _may_run_until_ms(state: State, task: Task) -> int:
-    """timers.py may be late to end a task that can no longer run."""
-    since_ms = state.now_ms if retention.is_spared(state, task) else task.since_ms
-    until_ms = since_ms + state.settings.retention_ms
-    return min(until_ms, max(task.expires_ms, task.delivery.until_ms)) if task.expires_ms else until_ms
+    found = state.index.unique.get((content.group_id, content.task.unique_key))
+    if found is None:
+        return None
+    key, holder_id, until_ms = found
+    if not until_ms:  # timers.py may be late to end a task that can no longer run
+        holder = state.index.tasks[key]
+        since_ms = state.now_ms if retention.is_spared(state, holder) else holder.since_ms
+        until_ms = since_ms + state.settings.retention_ms
+        if holder.expires_ms:
+            until_ms = min(until_ms, max(holder.expires_ms, holder.delivery.until_ms))
+    return (key, holder_id) if until_ms > state.now_ms else None
 
 
 def is_exclusive(state: State, unique_key: str) -> bool:
@@ -117,16 +117,14 @@ def adopt_visible(state: State) -> None:
 def _options_of(state: State, message: Message) -> TaskOptions:
     """A dead letter asks nothing of its dead-letter queue. Nor does a message from before task mode.
 
-    A queue without statuses only holds a task that has unmet dependencies: see resuming.py. If it is a FIFO queue,
-    its order keeps the tasks of an exclusive key apart.
+    A queue without statuses only holds a task that has unmet dependencies: see resuming.py.
     """
     if message.source or message.key < state.index.first_key:
         return NO_OPTIONS
     options = state.table.content(message).task or NO_OPTIONS
-    if not state.settings.rules.status_ms and options.unmet_unix_ms:
-        return options.lasting()
-    waits = is_exclusive(state, options.unique_key) and (state.settings.rules.status_ms or not state.settings.fifo)
-    return _behind_holder(state, message, options) if waits else options
+    if state.settings.rules.status_ms:
+        return _behind_holder(state, message, options) if is_exclusive(state, options.unique_key) else options
+    return options.lasting() if options.unmet_unix_ms else options
 
 
 def _behind_holder(state: State, message: Message, options: TaskOptions) -> TaskOptions:
@@ -185,8 +183,6 @@ def _take_unique_key(state: State, task: Task, unique_key: str) -> None:
         unique_ms = 0
     if (former := index.unique.get(scoped)) is not None:
         index.unique_timers.pop((former[2], former[0]))
-        if is_exclusive(state, unique_key) and not former[2]:  # it may outlive the task that takes its key over
-            index.unique.put((task.group_id, displaced(unique_key, former[0])), former)
     until_ms = state.now_ms + unique_ms if unique_ms else 0
     index.unique.put(scoped, (task.key, (task.session, task.counter, task.index), until_ms))
     if until_ms:

@@ -6,7 +6,6 @@ Invariant: a task is in ``tasks`` and ``ages``. Its phase says where else: see t
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from hashlib import sha256
 from typing import Any
 
@@ -17,7 +16,7 @@ from shadow_nodes.core.machine.checkpoints.btree import PAGE_ITEMS_MAX, K, Page,
 from shadow_nodes.core.machine.checkpoints.rows import IndexRow, Kind, RowReader
 from shadow_nodes.core.machine.tasks.fairness_and_rate_limits import ConsumerLoad
 from shadowq.protocol.damage import WITHHELD_MS
-from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX, Failure, Phase, Status
+from shadowq.protocol.tasks import Failure, Phase, Status
 from shadowq.protocol.value import Value
 
 TEXTS_PER_PAGE_MAX = 16
@@ -30,8 +29,6 @@ Timer = tuple[int, int]
 """(time, key of a task)"""
 Place = tuple[int, int]
 """(rank, key of a task): the smallest is received first."""
-Holder = tuple[int, tuple[int, int, int], int]
-"""See ``TaskIndex.unique``."""
 InGroup = tuple[str, str]
 """(group id, a name or a unique key)"""
 
@@ -81,11 +78,6 @@ def placeholder(group_id: str, reference: str) -> int:
 
 def is_placeholder(key: int) -> bool:
     return key < 0
-
-
-def displaced(unique_key: str, key: int) -> str:
-    """No unique key has a NUL. So these follow theirs directly, and the newest task comes first."""
-    return f"{unique_key}\0{(1 << 64) - 1 - key:016x}"
 
 
 class Parents(Value, frozen=True):
@@ -148,10 +140,8 @@ class TaskIndex:
         """By message id."""
         self.names = self._tree(Page[InGroup, str])
         """The id of the newest message with each name."""
-        self.unique = self._tree(Page[InGroup, Holder])
-        """(key, message id, until when) of the message that has taken each unique key. 0: until it ends.
-
-        A task whose exclusive key was taken over is listed under ``displaced``."""
+        self.unique = self._tree(Page[InGroup, tuple[int, tuple[int, int, int], int]])
+        """(key, message id, until when) of the message that has taken each unique key. 0: until it ends."""
         self.unique_timers = self._tree(Page[Timer, InGroup])
         self.dependents = self._tree(Page[tuple[int, int], bool])
         """(key of a task, key of one that waits for it)"""
@@ -189,16 +179,6 @@ class TaskIndex:
         if (first := self.dependents.first()) is None or not is_placeholder(first[0]):
             return [task.key]
         return [task.key, *(placeholder(task.group_id, one) for one in (task.id, task.name) if one)]
-
-    def holders(self, group_id: str, unique_key: str) -> Iterator[Holder]:
-        """The message that has taken the key, and then the tasks that have lost it but not ended, the newest first."""
-        if (holder := self.unique.get((group_id, unique_key))) is not None:
-            yield holder
-        if unique_key.startswith(EXCLUSIVE_KEY_PREFIX):
-            for (its_group_id, name), holder in self.unique.items((group_id, unique_key)):
-                if its_group_id != group_id or not name.startswith(f"{unique_key}\0"):
-                    return
-                yield holder
 
     def has_dependents(self, key: int) -> bool:
         edge = self.dependents.after((key, 0))
