@@ -58,9 +58,9 @@ def _wait_for_all(state: State, task: Task, options: TaskOptions) -> str:
 
 
 def lacks_its_key(state: State, task: Task, options: TaskOptions) -> bool:
-    """Whether it was redriven while its exclusive key is taken. A queue without statuses only holds it."""
+    """Whether it was redriven while its exclusive key is taken, and can become a dead letter again."""
     is_exclusive = options.unique_key.startswith(EXCLUSIVE_KEY_PREFIX) and state.version >= versions.EXCLUSIVE_KEYS
-    return is_exclusive and not task.unique_key and state.settings.rules.status_ms > 0
+    return is_exclusive and not task.unique_key and bool(state.settings.dead_letter_queue)
 
 
 def _comes_later(other: Task | Status | None, task: Task, unmet_unix_ms: int) -> bool:
@@ -100,6 +100,9 @@ def release_one(state: State) -> None:
         message_id, _, failure = failure.partition(" ")
         if index.ended.get(message_id) is not None:
             index.readers.put((message_id, task.id), True)
+        if not failed and (parents := index.parents.get(task.key)) is not None:  # no status tells that a name was met
+            unmet = tuple(one for one in parents.ids if placeholder(task.group_id, one) != key)
+            index.parents.put(task.key, Parents(unmet, parents.failure))
     _go_on(state, task, failure)
 
 

@@ -37,6 +37,8 @@ def _holder_of(state: State, group_id: str, unique_key: str) -> tuple[int, tuple
     if found is None:
         return None
     key, holder_id, until_ms = found
+    if not until_ms and is_exclusive(state, unique_key):
+        return key, holder_id
     if not until_ms:  # timers.py may be late to end a task that can no longer run
         holder = state.index.tasks[key]
         since_ms = state.now_ms if retention.is_spared(state, holder) else holder.since_ms
