@@ -222,6 +222,7 @@ bench: $(BENCH_READY) postgresql ## compare with NATS, RabbitMQ, moto and minima
 	$(BENCH_BIN)/python -m benchmarks.compare $(ARGS)
 	$(BENCH_BIN)/python -m benchmarks.depth
 	$(BENCH_BIN)/python -m benchmarks.workers
+	$(BENCH_BIN)/python -m benchmarks.functions
 
 bench-quick: $(BENCH_READY) postgresql ## a short comparison; 3 minutes
 	$(BENCH_BIN)/python -m benchmarks.compare --quick $(ARGS)

@@ -1,6 +1,6 @@
 """The throughput of typed functions, compared with an earlier commit: its servers and its library.
 
-    python -m benchmarks.functions [COMMIT] [--tasks 3000] [--rounds 6] [--pairs 3]
+    python -m benchmarks.functions [COMMIT] [--tasks 2000] [--rounds 6] [--pairs 4]
 
 ``COMMIT`` is the last release by default. Both clusters run side by side. In each round, one after the other gets a
 backlog from 32 submitters, and a worker drains it: first single calls, then chains of three steps.
@@ -46,9 +46,9 @@ def main() -> None:
     last = [release.commit for release in load_releases() if release.commit][-1]
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("commit", nargs="?", default=last, help="the full hash (default: the last release)")
-    parser.add_argument("--tasks", type=int, default=3000)
+    parser.add_argument("--tasks", type=int, default=2000)
     parser.add_argument("--rounds", type=int, default=6)
-    parser.add_argument("--pairs", type=int, default=3, help="of new clusters, one after the other (default: 3)")
+    parser.add_argument("--pairs", type=int, default=4, help="of new clusters, one after the other (default: 4)")
     options = parser.parse_args()
     found: list[dict[str, Rates]] = []
     with tempfile.TemporaryDirectory(prefix="shadowq-functions-") as folder:

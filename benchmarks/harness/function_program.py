@@ -21,6 +21,8 @@ STEPS = 3
 
 app = shadowq.Worker(concurrency=HELD)
 queue = app.queue("functions")
+ran_s: list[float] = []
+"""When each task has run. A worker's start and end take different times in each release, and do not count."""
 
 
 @dataclass
@@ -32,11 +34,13 @@ class Order:
 
 @queue.task()
 async def charge(order: Order) -> Decimal:
+    ran_s.append(time.perf_counter())
     return order.price
 
 
 @queue.task()
 async def add_tax(price: Decimal) -> Decimal:
+    ran_s.append(time.perf_counter())
     return price + 1
 
 
@@ -62,12 +66,13 @@ async def rates(address: str, tasks: int) -> dict[str, float]:
         began_s = time.perf_counter()
         await asyncio.gather(*(submitter() for _ in range(SUBMITTERS)))
         submitted_s = time.perf_counter()
+        ran_s.clear()
         async with shadowq.Client(address) as connected:
             assert await app.drain(connected) == []
-        return count * steps / (submitted_s - began_s), count * steps / (time.perf_counter() - submitted_s)
+        return count * steps / (submitted_s - began_s), count * steps / (ran_s[-1] - ran_s[0])
 
     await submit_and_run(chain, SUBMITTERS, STEPS)  # connects, and declares the queue
-    found = [*await submit_and_run(single, tasks, 1), *await submit_and_run(chain, tasks // STEPS // STEPS, STEPS)]
+    found = [*await submit_and_run(single, tasks, 1), *await submit_and_run(chain, tasks // STEPS, STEPS)]
     return dict(zip(["submit", "run", "submit in chains", "run in chains"], found, strict=True))
 
 
