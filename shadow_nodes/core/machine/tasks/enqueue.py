@@ -177,7 +177,7 @@ def _take_unique_key(state: State, task: Task, unique_key: str) -> None:
     index, unique_ms, scoped = state.index, state.settings.rules.unique_ms, (task.group_id, unique_key)
     if is_exclusive(state, unique_key):
         unique_ms = 0
-        if _holder_of(state, *scoped) is not None:  # only a send looks first
+        if _holder_of(state, *scoped) is not None:  # it was redriven or adopted: a send is deduplicated before
             return
     if (former := index.unique.get(scoped)) is not None:
         index.unique_timers.pop((former[2], former[0]))
