@@ -109,9 +109,9 @@ async def test_a_watch_tells_nothing_that_it_learned_after_it_lost_its_permissio
     caller.authenticate(jwt.encode(claims, token_key(KEY.secret), "HS256", {"kid": "KEY"}), "a")
     ask: Callable[..., Awaitable[Any]] = getattr(bench.queues, question)
 
-    async def ask_late(*arguments: Any) -> Any:
+    async def ask_late(*arguments: Any, **options: Any) -> Any:
         await bench.change(what)
-        return await ask(*arguments)
+        return await ask(*arguments, **options)
 
     monkeypatch.setattr(bench.queues, question, ask_late)
     with pytest.raises(CallError, match=r"revoked|explicit deny"):
