@@ -167,7 +167,7 @@ class MessageBrowser:
         return result.outcomes
 
     def _copy_of(self, found: Found) -> Content:
-        """A copy asks for nothing, but that of a waiting step must not run before the step's dependencies.
+        """A copy asks for nothing, but a queue with statuses keeps that of a waiting step from running early.
 
         Their ids are known only once it has left its queue. Until then its copy follows the step itself.
         """

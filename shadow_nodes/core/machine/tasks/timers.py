@@ -108,7 +108,10 @@ def _outbox_is_full(state: State) -> bool:
 
 
 def _may_release(state: State) -> bool:
-    """Only failures can add to the outbox, and they come last."""
+    """Failures add to the outbox, so they come last and wait for room.
+
+    In a FIFO queue a success can end a task that has an earlier failure. That does not wait, or others would too.
+    """
     return state.index.releases.count > 0 and not (_outbox_is_full(state) and _next_release_fails(state))
 
 
