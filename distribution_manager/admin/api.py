@@ -29,11 +29,13 @@ from distribution_manager.admin.operator_auth import Operators
 from distribution_manager.admin.outage_deadlines import answer_in_time
 from distribution_manager.admin.queues.kafka_bridge_api import BridgeApi
 from distribution_manager.admin.queues.messages_api import MessagesApi
+from distribution_manager.admin.queues.pause_api import PauseApi
 from distribution_manager.admin.queues.shards_api import ShardsApi
 from distribution_manager.admin.replica_inspector import INSPECT_SHARDS_MAX
 from distribution_manager.admin.route_dispatch import Call, Slowly, add_routes, handles
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.health.queue_availability import Judge
+from distribution_manager.core.queue_config.pause_attributes import pause_of
 from distribution_manager.core.queue_config.queue_attributes import redrive_policy
 from distribution_manager.core.queue_config.shard_layout import is_asynchronous
 from distribution_manager.core.queue_config.task_attributes import COPY_TO, LIMITS, subscribers_of
@@ -94,7 +96,7 @@ class AdminApi(Handlers):
         """Adds the check of roles, our handlers, and those of ``more``."""
         app.middlewares.append(self._authorize)
         regions = RegionsApi(self._context, self._processes, self._metrics.verdicts)
-        add_routes(app, self, self.operators, self._restored, regions, *more)
+        add_routes(app, self, self.operators, self._restored, regions, PauseApi(self._context, self.operators), *more)
         for kind in (*_CLUSTER_HANDLERS, *_QUEUE_HANDLERS):
             add_routes(app, kind(self._context))
 
@@ -260,6 +262,7 @@ class AdminApi(Handlers):
             "missing_dead_letter_queue": self._missing_dead_letter_queue(queue),
             "missing_subscribers": self._missing_subscribers(queue),
             "limits": {name: queue.attributes[name] for name in LIMITS if name in queue.attributes},
+            "pause": pause_of(queue.attributes, self._queues.unix_ms),
         }
 
     def _missing_subscribers(self, queue: QueueMetadata) -> list[str]:

@@ -190,7 +190,7 @@ class QueueService(MessageCalls):
         expected: Mapping[str, str | None] | None = None,
         conditions: Mapping[str, str] = NO_CONDITIONS,
         invocation: Invocation = NO_INVOCATION,
-    ) -> None:
+    ) -> QueueMetadata:
         """Sets attributes and tags. "" removes an attribute, None removes a tag. In force when this returns.
 
         A changed ShadowFactor is recorded at once; replicas are added or removed later. Without one, the queue grows
@@ -211,7 +211,7 @@ class QueueService(MessageCalls):
             await self._fence(queue, queue.home, invocation, principal)
         if not changes and not tags:
             await self._record_unchanged(invocation)
-            return
+            return queue
         check_growth(queue, queue_transactions.changed(queue, changes, tags))  # before the checks that cost more
         if attributes:
             check_throughput({**queue.attributes, **changes})
@@ -259,6 +259,7 @@ class QueueService(MessageCalls):
         if changes or factor is not None:
             configures = {shard: Configure(settings_of(after, shard)) for shard in after.live_shards}
             await together(self.execute(after, shard, one, principal) for shard, one in configures.items())
+        return after
 
     async def _logged_version(self, queue: QueueMetadata) -> int:
         """The version of the queue's record that its replicas work by. etcd has an older one only after a restore.

@@ -5,7 +5,7 @@ from typing import Annotated, NotRequired, TypedDict
 
 import msgspec
 
-from shadowq.admin.status import Availability
+from shadowq.admin.status import Availability, PauseState
 
 
 class QueueQuery(TypedDict):
@@ -34,6 +34,7 @@ class QueueSummary(TypedDict):
     oldest_s: float | None
     dead_letter_queue: str | None
     attributes: dict[str, str]
+    pause: NotRequired[PauseState | None]
 
 
 class QueuesPage(TypedDict):
@@ -47,6 +48,30 @@ class NewQueue(msgspec.Struct, forbid_unknown_fields=True):
     attributes: dict[str, str] = {}
     dead_letter_queue: str = ""
     receives_max: int = 10
+
+
+class PauseQuery(QueueQuery, total=False):
+    """It ends after ``seconds``, or at ``until``: see PausedUntil. ``job``: a random string that makes it idempotent."""
+
+    reason: str
+    seconds: Annotated[int, msgspec.Meta(ge=1, le=1 << 32)]
+    until: Annotated[str, msgspec.Meta(min_length=1)]
+    job: str
+
+
+class UnpauseQuery(QueueQuery, total=False):
+    """``max_rate``: also set the queue's MaxRate; 0 removes it. ``job``: a random string that makes it idempotent."""
+
+    max_rate: Annotated[int, msgspec.Meta(ge=0)]
+    job: str
+
+
+class QueuePause(TypedDict):
+    """``pause`` is null if the queue delivers messages."""
+
+    queue: str
+    pause: PauseState | None
+    max_rate: int | None
 
 
 class SettingsQuery(QueueQuery):

@@ -9,6 +9,7 @@ from typing import Any, Final
 from shadowq.admin import (
     access,
     backup,
+    causes,
     checkup,
     drills,
     log,
@@ -75,6 +76,12 @@ QUEUE_SETTINGS = Get[queues.SettingsQuery, queues.QueueDetails](
     role_with={"bodies": "read"},
     console=True,
 )
+PAUSE = Post[queues.PauseQuery, None, queues.QueuePause](
+    "/admin/pause", "operate", "Pause a queue's deliveries.", console=True, needs_etcd=True, rejects_unknown=True
+)
+UNPAUSE = Post[queues.UnpauseQuery, None, queues.QueuePause](
+    "/admin/unpause", "operate", "Resume a queue's deliveries.", console=True, needs_etcd=True, rejects_unknown=True
+)
 SHARDS = Get[queues.QueueQuery, queues.QueueShards]("/admin/shards", "look", "List a queue's shards.")
 SET_SHARDS = Post[queues.SetShardsQuery, None, queues.QueueShards](
     "/admin/shards", "operate", "Change a queue's sharding.", needs_etcd=True
@@ -83,6 +90,16 @@ MESSAGES = Get[messages.MessagesQuery, messages.MessagesPage](
     "/admin/messages",
     "look",
     "List messages without receiving them.",
+    role_with={"bodies": "read"},
+    console=True,
+    needs_shards="all",
+    rejects_unknown=True,
+    rejects_empty=True,
+)
+CAUSES = Get[causes.CausesQuery, causes.CausesStep](
+    "/admin/messages/causes",
+    "look",
+    "Group messages by source, function and error: one step.",
     role_with={"bodies": "read"},
     console=True,
     needs_shards="all",

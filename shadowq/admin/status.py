@@ -201,6 +201,15 @@ class ShardStatus(ReplicaSetStatus):
     without_vote: NotRequired[list[str]]
 
 
+class PauseState(TypedDict):
+    """Who has paused a queue, and why. Times are in Unix milliseconds. ``until_ms`` is null without an end."""
+
+    by: str
+    reason: str
+    since_ms: int
+    until_ms: int | None
+
+
 class QueueStatus(ReplicaSetStatus):
     """Its primary, shadows, owner, epoch and replicas are those of its first shard."""
 
@@ -212,6 +221,7 @@ class QueueStatus(ReplicaSetStatus):
     missing_dead_letter_queue: NotRequired[str | None]
     missing_subscribers: NotRequired[list[str]]
     limits: NotRequired[dict[str, str]]
+    pause: NotRequired[PauseState | None]
 
 
 class UnreadableKey(TypedDict):

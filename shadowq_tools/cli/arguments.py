@@ -75,6 +75,13 @@ def is_age(text: str) -> bool:
     return _AGE.fullmatch(text.strip()) is not None
 
 
+def duration_s(text: str) -> int:
+    """An argument's type."""
+    if not ((age := _AGE.fullmatch(text.strip())) and int(age[1])):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a duration: write 90s, 15m, 2h or 1d")
+    return int(age[1]) * _UNITS[age[2]]
+
+
 def time_ms(text: str) -> int:
     """Unix milliseconds, from a time (UTC without a time zone) or from an age such as 15m. None is before 1970."""
     if age := _AGE.fullmatch(text.strip()):

@@ -14,7 +14,7 @@ PURPOSES: Final = {
     "Run a process": ("dev", "manager", "node", "worker", "proxy"),
     "Run a local cluster": ("up", "down", "add", "remove", "restart", "kill", "freeze", "resume"),
     "Monitor and troubleshoot": ("status", "top", "doctor", "why", "latency", "explain", "log", "usage"),
-    "Work with queues and messages": ("messages", "replay", "shards", "bridge", "migrate"),
+    "Work with queues and messages": ("messages", "pause", "unpause", "replay", "shards", "bridge", "migrate"),
     "Deploy and maintain": ("init", "promote", "drain", "evacuate", "rebalance", "forget", "upgrade", "scrub"),
     "Back up and recover": ("backup", "restore", "recover", "restored", "drill"),
     "Control access": ("keys", "operators", "policy", "encryption"),

@@ -14,6 +14,7 @@ from distribution_manager.admin.monitoring.activity import NAMED_MAX, ActivityAp
 from distribution_manager.admin.monitoring.availability_counts import shown_verdict
 from distribution_manager.admin.route_dispatch import Call, RefusalError, handles
 from distribution_manager.core.cluster.records import QueueMetadata
+from distribution_manager.core.queue_config.pause_attributes import pause_of
 from distribution_manager.core.queue_config.queue_attributes import DEFAULTS, redrive_policy
 from distribution_manager.queues.errors import TRY_AGAIN, AttributesDifferError, InvalidQueueNameError
 from shadowq.admin import routes
@@ -75,6 +76,7 @@ class QueuesApi(Handlers):
             "oldest_s": None,
             "dead_letter_queue": redrive and redrive[0],
             "attributes": {name: queue.attributes.get(name, default) for name, default in DEFAULTS.items()},
+            "pause": pause_of(queue.attributes, self._queues.unix_ms),
         }
         if held is not None:
             row["owner"], row["depth"] = held["owner"], held["depth"]

@@ -1,0 +1,47 @@
+"""``POST /admin/pause`` and ``/admin/unpause``: they set the attributes of queue_config/pause_attributes.py."""
+
+from __future__ import annotations
+
+from hashlib import sha256
+
+from distribution_manager.access.principals import Principal
+from distribution_manager.admin.handlers import AdminContext, Handlers
+from distribution_manager.admin.operator_auth import Operators
+from distribution_manager.admin.route_dispatch import Call, Errors, RefusalError, handles
+from distribution_manager.core.queue_config.pause_attributes import PAUSE_REASON, PAUSED, PAUSED_UNTIL, pause_of
+from distribution_manager.queues.errors import InvalidAttributeError, NoSuchQueueError
+from distribution_manager.queues.retry_headers import NO_INVOCATION
+from shadowq.admin import routes
+from shadowq.admin.queues import PauseQuery, QueuePause, UnpauseQuery
+from shadowq.protocol.commands import FINGERPRINT_BYTES, FIRST_ATTEMPT
+
+_ERRORS: Errors = {NoSuchQueueError: (404, "there is no queue {.args[0]!r}"), InvalidAttributeError: (400, "{}")}
+
+
+class PauseApi(Handlers):
+    def __init__(self, context: AdminContext, operators: Operators) -> None:
+        super().__init__(context)
+        self._operators = operators
+
+    @handles(routes.PAUSE, _ERRORS)
+    async def _pause(self, call: Call[PauseQuery]) -> QueuePause:
+        query = call.query
+        if "until" in query and "seconds" in query:
+            raise RefusalError(400, "give either until or seconds")
+        until = str(self._queues.unix_ms // 1000 + 1 + query["seconds"]) if "seconds" in query else query.get("until")
+        return await self._set(call, {PAUSED: "true", PAUSE_REASON: query.get("reason", ""), PAUSED_UNTIL: until or ""})
+
+    @handles(routes.UNPAUSE, _ERRORS)
+    async def _unpause(self, call: Call[UnpauseQuery]) -> QueuePause:
+        rate = call.query.get("max_rate")
+        return await self._set(call, {PAUSED: "false"} | ({} if rate is None else {"MaxRate": str(rate or "")}))
+
+    async def _set(self, call: Call[PauseQuery] | Call[UnpauseQuery], attributes: dict[str, str]) -> QueuePause:
+        queue, caller = await self._queues.existing_queue(call.query["queue"]), self._operators.caller(call.request)
+        author = f"operator {caller.operator}" if caller and caller.operator else "a holder of the cluster's secret"
+        fingerprint = sha256(call.request.path_qs.encode(errors="replace")).digest()[:FINGERPRINT_BYTES]
+        invocation = (fingerprint, FIRST_ATTEMPT) if call.query.get("job") else NO_INVOCATION
+        after = await self._queues.change_queue(queue, Principal("", author), attributes, invocation=invocation)
+        rate = after.attributes.get("MaxRate")
+        pause = pause_of(after.attributes, self._queues.unix_ms)
+        return {"queue": after.name, "pause": pause, "max_rate": int(rate) if rate else None}

@@ -1,0 +1,35 @@
+"""The meaning of the queue attributes that pause a queue. docs/incidents.md describes them.
+
+Model: ``Paused`` and its companions are one pause. Nothing is written when its end passes: they only cease to count.
+Their values are checked in queues/pause_validation.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from shadowq.admin.status import PauseState
+
+PAUSED = "Paused"
+PAUSE_REASON = "PauseReason"
+PAUSED_UNTIL = "PausedUntil"
+PAUSED_BY = "PausedBy"
+PAUSED_AT = "PausedAt"
+"""Managers set this one and the one before. Times are in Unix seconds."""
+PAUSE_SETTINGS = (PAUSED, PAUSE_REASON, PAUSED_UNTIL)
+PAUSE_ATTRIBUTES = frozenset({*PAUSE_SETTINGS, PAUSED_BY, PAUSED_AT})
+
+
+def pause_of(attributes: Mapping[str, str], unix_ms: int) -> PauseState | None:
+    """The pause that is in force at that time."""
+    if PAUSED not in attributes:
+        return None
+    until_ms = 1000 * int(attributes[PAUSED_UNTIL]) if PAUSED_UNTIL in attributes else None
+    if until_ms is not None and until_ms <= unix_ms:
+        return None
+    return {
+        "by": attributes.get(PAUSED_BY, ""),
+        "reason": attributes.get(PAUSE_REASON, ""),
+        "since_ms": 1000 * int(attributes.get(PAUSED_AT, 0)),
+        "until_ms": until_ms,
+    }

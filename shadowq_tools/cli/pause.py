@@ -1,0 +1,55 @@
+"""``shadowq pause`` and ``shadowq unpause``: stop and restart the deliveries of a queue."""
+
+from __future__ import annotations
+
+import argparse
+import secrets
+from typing import Any
+
+from shadowq.admin import routes
+from shadowq.admin.queues import PauseQuery, QueuePause, UnpauseQuery
+from shadowq_tools.cli.arguments import add_local_command, duration_s, print_result, whole_number
+from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
+from shadowq_tools.verdict_texts import pause_text
+
+
+def add_commands(commands: Any) -> None:
+    pause = add_local_command(commands, "pause", run_pause, "stop a queue's deliveries; it still accepts sends")
+    pause.add_argument("queue", metavar="QUEUE")
+    pause.add_argument("--reason", default="", metavar="TEXT", help="why, for whoever finds the queue paused")
+    end = pause.add_mutually_exclusive_group()
+    end.add_argument("--for", dest="seconds", type=duration_s, metavar="DURATION", help="resume after 90s, 15m, 2h, 1d")
+    end.add_argument("--until", metavar="TIME", help="resume at a time such as 2026-01-31T12:00:00Z")
+    add_manager_options(pause)
+    unpause = add_local_command(commands, "unpause", run_unpause, "resume the deliveries of a paused queue")
+    unpause.add_argument("queue", metavar="QUEUE")
+    unpause.add_argument(
+        "--max-rate", type=whole_number, metavar="N", help="also limit receives to N messages per second; 0: no limit"
+    )
+    add_manager_options(unpause)
+
+
+def run_pause(options: argparse.Namespace) -> int:
+    query: PauseQuery = {"queue": options.queue, "job": secrets.token_hex(16), "reason": options.reason}
+    if options.seconds:
+        query["seconds"] = options.seconds
+    if options.until is not None:
+        query["until"] = options.until
+    return _print(options, admin_client(options).call(routes.PAUSE(query)))
+
+
+def run_unpause(options: argparse.Namespace) -> int:
+    query: UnpauseQuery = {"queue": options.queue, "job": secrets.token_hex(16)}
+    if options.max_rate is not None:
+        query["max_rate"] = options.max_rate
+    return _print(options, admin_client(options).call(routes.UNPAUSE(query)))
+
+
+def _print(options: argparse.Namespace, state: QueuePause) -> int:
+    name, pause, rate = state["queue"], state["pause"], state["max_rate"]
+    if pause:
+        text = f"{name} is {pause_text(pause)}\nTo resume it: shadowq unpause {name}"
+    else:
+        text = f"{name} delivers messages" + (f", at most {rate} per second (MaxRate)" if rate else "")
+    print_result(options, state, text)
+    return 0
