@@ -2,8 +2,9 @@
 
 Model: a queue lists the hashes of its declarations, the current one last. Code whose hash comes earlier is *outdated*.
 Its restart during a deployment looks just like a rollback, so a rollback has to say what it is.
+Before the hashes stands a *note* of the limits that the current declaration has. Other values are an operator's.
 Invariant: only a starting worker changes a queue that exists, and only what code can declare. An outdated one only
-adds the names of its functions.
+adds the names of its functions. A limit changes only when the code changes it.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from shadowq.worker.client import Client, NewTask
 
 SCHEDULE_PREFIX = "Schedule.function-"
 DECLARATIONS_MAX = 10
+LIMITS = ("MaxInFlight", "MaxRate")
 
 log = logging.getLogger("shadowq.worker")
 
@@ -56,7 +58,14 @@ class Declaration:
     async def apply(self, client: Client, *, force: bool = False) -> None:
         """``force``: also if it is outdated. Later declarations are forgotten, so they can be deployed again."""
         present, own = await self._present(client), self._hash
-        history, changes = names_in(present, DECLARATIONS), self._changes(present)
+        history = [one for one in names_in(present, DECLARATIONS) if ":" not in one]
+        changes = self._changes(present)
+        for name in () if force else changes.keys() & self._unchanged_limits(present):
+            text = (
+                "queue %s keeps the %s that an operator has set: %s. To reset it: shadowq worker MODULE:NAME --declare"
+            )
+            log.warning(text, self.queue, name, present.get(name, "none"))
+            del changes[name]
         if self.is_outdated(present) and not force:
             text = "queue %s keeps the %s of newer code. To roll back, run: shadowq worker MODULE:NAME --declare"
             log.warning(text, self.queue, ", ".join(changes) or "functions")
@@ -64,10 +73,22 @@ class Declaration:
             changes, record = {}, {FUNCTIONS: _listed(self.functions.union(known)) if known else ""}
         else:
             history = [*takewhile(lambda one: one != own, history), own][-DECLARATIONS_MAX:]
-            record = {FUNCTIONS: _listed(self.functions), DECLARATIONS: ",".join(history)}
+            note = ":".join([own, *(self.attributes.get(name, "") for name in LIMITS)])
+            record = {FUNCTIONS: _listed(self.functions), DECLARATIONS: ",".join([note, *history])}
         record = {name: text for name, text in record.items() if text != present.get(name, "")}
         if changes or record:
             await self._change(client, changes, record, force=force)
+
+    def _unchanged_limits(self, present: dict[str, str]) -> list[str]:
+        """Those that the queue's current declaration has just as this one. Workers of release 0.4 leave no note."""
+        words = names_in(present, DECLARATIONS)
+        if not words:
+            return [name for name in LIMITS if not self.attributes.get(name)]
+        if words[-1] == self._hash:
+            return list(LIMITS)
+        noted, *limits = words[0].split(":")
+        pairs = zip(LIMITS, limits, strict=False) if noted == words[-1] else ()
+        return [name for name, text in pairs if text == self.attributes.get(name, "")]
 
     async def _present(self, client: Client) -> dict[str, str]:
         try:

@@ -13,6 +13,7 @@ import msgspec
 import pytest
 
 from shadowq import BlockingClient, Client, ClientError, Fail, Retry, TaskFailed, Worker, current_task
+from shadowq.worker.functions import Queue
 from shadowq_dev.testing import ShadowQ
 from tests.waiting import until
 from tests.workers.older_cluster import pretend_version
@@ -32,6 +33,37 @@ async def test_an_old_worker_that_restarts_undoes_nothing(caplog: pytest.LogCapt
     await old.drain()
     assert BlockingClient().attributes("q") == newest | {"Functions": "added,former"}
     assert "of newer code. To roll back" in caplog.text
+
+
+@pytest.mark.parametrize("declared", [None, 500])
+async def test_an_operator_s_limits_and_pause_outlive_restarts_and_deploys(declared, caplog) -> None:
+    def release(function: str, max_rate: int | None) -> Queue:
+        queue = Worker().queue("q", max_rate=max_rate)
+        queue.task(function)(lambda: None)
+        return queue
+
+    async def after(queue: Queue, *, force: bool = False) -> list[str | None]:
+        await queue.declare(client, force=force)
+        return list(map((await client.attributes("q")).get, ("MaxRate", "MaxInFlight", "Paused")))
+
+    async with Client() as client:
+        await release("first", declared).declare(client)
+        await client.set_attributes("q", MaxRate=1, MaxInFlight=2, Paused=True)
+        for function in ("first", "second", "first", "third"):
+            assert await after(release(function, declared)) == ["1", "2", "true"]
+        assert "keeps the MaxRate that an operator has set: 1" in caplog.text
+        assert await after(release("third", 70)) == ["70", "2", "true"]
+        assert await after(release("fourth", None)) == [None, "2", "true"]
+        assert await after(release("fourth", None), force=True) == [None, None, "true"]
+
+
+async def test_the_first_worker_keeps_a_limit_that_its_code_does_not_mention() -> None:
+    queue = Worker().queue("q")
+    queue.task("first")(lambda: None).submit()
+    async with Client() as client:
+        await client.set_attributes("q", MaxRate=1)
+        await queue.declare(client)
+        assert (await client.attributes("q"))["MaxRate"] == "1"
 
 
 @pytest.mark.long
