@@ -17,6 +17,7 @@ from distribution_manager.access.policy import read_policy
 from distribution_manager.access.policy_conditions import PolicyError
 from distribution_manager.config import NAME_PATTERN
 from distribution_manager.core.cluster.records import QueueMetadata
+from distribution_manager.core.queue_config.pause_attributes import PAUSE_ATTRIBUTES, PAUSE_SETTINGS
 from distribution_manager.core.queue_config.queue_attributes import (
     ALLOWED_REGIONS,
     FAILBACK,
@@ -39,7 +40,7 @@ from distribution_manager.core.queue_config.shard_layout import (
     SIZES,
 )
 from distribution_manager.core.queue_config.task_attributes import is_task_attribute
-from distribution_manager.queues import task_attribute_validation
+from distribution_manager.queues import pause_validation, task_attribute_validation
 from distribution_manager.queues.errors import (
     InvalidAttributeError,
     InvalidRedriveError,
@@ -103,14 +104,16 @@ REMOVABLE = (
     frozenset({"KmsMasterKeyId", "Policy", "RedriveAllowPolicy", "RedrivePolicy"}) | frozenset(PLACES) | THRESHOLDS
 )
 """Attributes that an empty value removes."""
-SETTABLE = frozenset(NUMBERS) | frozenset(CHOICES) | REMOVABLE
+SETTABLE = frozenset(NUMBERS) | frozenset(CHOICES) | REMOVABLE | frozenset(PAUSE_SETTINGS)
 FIFO_ONLY = frozenset({"ContentBasedDeduplication", "DeduplicationScope", "FifoQueue", "FifoThroughputLimit"})
 COUNTS = frozenset(
     {"ApproximateNumberOfMessages", "ApproximateNumberOfMessagesDelayed", "ApproximateNumberOfMessagesNotVisible"}
 )
 ALL = frozenset({"All", "ALL"})
 """These names select every attribute. SQS documents only the first."""
-READABLE = SETTABLE | COUNTS | ALL | {"CreatedTimestamp", "LastModifiedTimestamp", "QueueArn", "QueueId"}
+READABLE = (
+    SETTABLE | COUNTS | ALL | PAUSE_ATTRIBUTES | {"CreatedTimestamp", "LastModifiedTimestamp", "QueueArn", "QueueId"}
+)
 
 
 def check_attributes(given: Mapping[str, str], *, fifo: bool) -> dict[str, str]:
@@ -131,6 +134,8 @@ def check_attributes(given: Mapping[str, str], *, fifo: bool) -> dict[str, str]:
         text = value
         if not text and (name in THRESHOLDS or name in SHARD_ATTRIBUTES or name == SHADOW_FACTOR):
             pass  # the default applies again
+        elif name in PAUSE_SETTINGS:
+            text = pause_validation.check_value(name, text)
         elif name in NUMBERS:
             text = _number(name, text)
         elif name in CHOICES:

@@ -23,14 +23,15 @@ from distribution_manager.core.metadata import idempotent_changes, queue_transac
 from distribution_manager.core.metadata.idempotent_changes import DoneAlreadyError
 from distribution_manager.core.metadata.redrive_tasks import RedriveTask
 from distribution_manager.core.placement.placement import NotEnoughRegionsError, Placement
+from distribution_manager.core.queue_config.pause_attributes import PAUSE_SETTINGS, PAUSED, pause_of
 from distribution_manager.core.queue_config.queue_attributes import (
     ALLOWED_REGIONS,
     SHADOW_FACTOR,
     TAGS,
+    configures,
     redrive_allows,
     redrive_policy,
     region_names,
-    settings_of,
 )
 from distribution_manager.core.queue_config.schedule_attributes import schedules_of
 from distribution_manager.core.queue_config.shard_layout import SHARD_ATTRIBUTES, conflict
@@ -53,6 +54,7 @@ from distribution_manager.queues.errors import (
 from distribution_manager.queues.etcd_procedures import Procedure
 from distribution_manager.queues.message_calls import NO_CONDITIONS, MessageCalls
 from distribution_manager.queues.option_validation import NEEDS_UPGRADE
+from distribution_manager.queues.pause_validation import author, check_is_paused, whole_pause
 from distribution_manager.queues.record_limits import check_growth
 from distribution_manager.queues.retry_headers import NO_INVOCATION, Invocation
 from distribution_manager.queues.shard_calls import together
@@ -60,7 +62,8 @@ from distribution_manager.queues.tags import attributes_in, attributes_without, 
 from distribution_manager.queues.task_checks import Asker
 from distribution_manager.queues.text_validation import is_queue_name
 from shadowq.protocol import versions
-from shadowq.protocol.commands import FIRST_ATTEMPT, Configure, Seal
+from shadowq.protocol.commands import FIRST_ATTEMPT, Seal
+from shadowq.telemetry.logs import audit_log
 
 
 class QueueService(MessageCalls):
@@ -88,8 +91,11 @@ class QueueService(MessageCalls):
         check_tags(tags)
         self.check_may_tag(name, None, tags, asker)
         given = check_attributes(attributes, fifo=name.endswith(".fifo"))
-        given = {key: value for key, value in given.items() if value}
-        wanted_attributes = {key: value for key, value in (attributes_in(tags) | given).items() if value}
+        given = {key: value for key, value in given.items() if value or key == PAUSED}
+        given = attributes_in(tags) | given
+        pause = whole_pause(given, asker and asker[0], self.unix_ms, self._cluster.version)
+        check_is_paused(given, {}, self.unix_ms)
+        wanted_attributes = {key: value for key, value in (given | pause).items() if value}
         check_throughput(wanted_attributes)
         self._check_upgraded_for(wanted_attributes)
         self._check_policy(name, wanted_attributes.get("Policy"))
@@ -207,6 +213,7 @@ class QueueService(MessageCalls):
         given = attributes_in(set_tags) | given
         removed_tags = [key for key, value in tags.items() if value is None]
         changes = {**attributes_without(removed_tags, queue.tags), **given, **implied_by(given, queue.attributes)}
+        changes |= whole_pause(changes, principal, self.unix_ms, self._cluster.version)
         if not self.driver.is_unavailable(queue.home):  # etcd takes tags and policies in an outage
             await self._fence(queue, queue.home, invocation, principal)
         if not changes and not tags:
@@ -233,6 +240,7 @@ class QueueService(MessageCalls):
 
         def check(before: QueueMetadata, after: QueueMetadata) -> None:
             check_growth(before, after)
+            check_is_paused(changes, before.attributes, now_ms)
             if changes and before.attributes != queue.attributes:  # another call came first
                 check_throughput(after.attributes)
                 self._task_checks.combination(queue.name, after.attributes)
@@ -256,9 +264,13 @@ class QueueService(MessageCalls):
             after = await self._etcd.run(lambda: idempotent_changes.once(call, change()))
         except DoneAlreadyError:  # that attempt may not have reached the shards
             after = await self._read_again(queue)
+        else:
+            if changes.keys() & PAUSE_SETTINGS:
+                pause = pause_of(after.attributes, now_ms)
+                audit_log.info("%s has %s queue %s", author(principal), "paused" if pause else "resumed", queue.name)
         if changes or factor is not None:
-            configures = {shard: Configure(settings_of(after, shard)) for shard in after.live_shards}
-            await together(self.execute(after, shard, one, principal) for shard, one in configures.items())
+            commands = configures(after, self._cluster.version)
+            await together(self.execute(after, shard, one, principal) for shard, one in commands.items())
         return after
 
     async def _logged_version(self, queue: QueueMetadata) -> int:

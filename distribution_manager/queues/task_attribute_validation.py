@@ -18,6 +18,7 @@ from distribution_manager.core.queue_config.schedule_attributes import (
 from distribution_manager.core.queue_config.task_attributes import (
     COPY_TO,
     KEEP_ORIGINALS,
+    LIMITS,
     TASK_CHOICES,
     TASK_NUMBERS,
     subscribers_of,
@@ -55,7 +56,10 @@ def check_value(name: str, text: str) -> str:
     if name in TASK_NUMBERS:
         low, high = TASK_NUMBERS[name]
         if not (text.isascii() and text.isdigit() and low <= int(text) <= high):
-            raise invalid(name, text, f"Must be an integer from {low} to {high}, or empty to remove the attribute.")
+            hint = " To stop deliveries, set Paused to true." if name in LIMITS and text == "0" else ""
+            raise invalid(
+                name, text, f"Must be an integer from {low} to {high}, or empty to remove the attribute.{hint}"
+            )
         return str(int(text))
     if name in TASK_CHOICES:
         if text.lower() not in TASK_CHOICES[name]:

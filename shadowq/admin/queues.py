@@ -51,7 +51,7 @@ class NewQueue(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class PauseQuery(QueueQuery, total=False):
-    """It ends after ``seconds``, or at ``until``: see PausedUntil. ``job``: a random string that makes it idempotent."""
+    """It ends after ``seconds``, or at ``until`` (see PausedUntil). A random ``job`` makes the request idempotent."""
 
     reason: str
     seconds: Annotated[int, msgspec.Meta(ge=1, le=1 << 32)]
@@ -60,7 +60,7 @@ class PauseQuery(QueueQuery, total=False):
 
 
 class UnpauseQuery(QueueQuery, total=False):
-    """``max_rate``: also set the queue's MaxRate; 0 removes it. ``job``: a random string that makes it idempotent."""
+    """``max_rate``: also set the queue's MaxRate; 0 removes it. A random ``job`` makes the request idempotent."""
 
     max_rate: Annotated[int, msgspec.Meta(ge=0)]
     job: str
@@ -104,6 +104,7 @@ class QueueDetails(TypedDict):
     policy: str | None
     dead_letter_sources: list[str]
     dead_letter_source_count: int
+    max_rate: NotRequired[int | None]
 
 
 class ShardAttributes(TypedDict, total=False):

@@ -46,6 +46,17 @@ def outbox_name(shard: ShardKey, outbox_id: int) -> str:
 # --- commands ------------------------------------------------------------------------------------------------------
 
 
+NO_END_MS = 1 << 62
+
+
+class Pause(Value, frozen=True):
+    """No message is delivered before this Unix time. ``by`` and ``reason`` are for people who read the log."""
+
+    until_unix_ms: int
+    by: str = ""
+    reason: str = ""
+
+
 class Settings(Value, frozen=True):
     """The queue attributes that the state machine needs. Times are in milliseconds.
 
@@ -78,6 +89,8 @@ class Settings(Value, frozen=True):
     """The queue is asynchronous: see ``Entry.first_node``."""
     bytes_max: int = 0
     """The shard's size in bytes; 0: it has none."""
+    pause: Pause | None = None
+    """Since version 5."""
 
 
 class Content(Value, frozen=True):
@@ -207,7 +220,7 @@ NO_QUEUE_RECORD = QueueRecord()
 
 
 class Configure(Value, frozen=True, tag=2):
-    """``queue``: since version 2, and only if the log may lack this record or has an older one."""
+    """``queue``: since version 2. An owner leaves it out if the log has this record already."""
 
     settings: Settings
     queue: QueueRecord = NO_QUEUE_RECORD

@@ -138,6 +138,8 @@ LARGE_RESULTS = 5
 EXCLUSIVE_KEYS = 5
 """A unique key can be held until its task ends, whatever the queue says, also in a FIFO queue (EXCLUSIVE_KEY_PREFIX).
 The unique key of a schedule may be any text."""
+PAUSES = 5
+"""A queue can be paused (Settings.pause). A client's change of settings brings the queue's record into the log."""
 
 
 class WrongReleaseError(ProtocolError):

@@ -8,6 +8,7 @@ from distribution_manager.access.principals import Principal
 from distribution_manager.admin.handlers import AdminContext, Handlers
 from distribution_manager.admin.operator_auth import Operators
 from distribution_manager.admin.route_dispatch import Call, Errors, RefusalError, handles
+from distribution_manager.core.metadata.queue_transactions import ShardConflictError
 from distribution_manager.core.queue_config.pause_attributes import PAUSE_REASON, PAUSED, PAUSED_UNTIL, pause_of
 from distribution_manager.queues.errors import InvalidAttributeError, NoSuchQueueError
 from distribution_manager.queues.retry_headers import NO_INVOCATION
@@ -15,7 +16,10 @@ from shadowq.admin import routes
 from shadowq.admin.queues import PauseQuery, QueuePause, UnpauseQuery
 from shadowq.protocol.commands import FINGERPRINT_BYTES, FIRST_ATTEMPT
 
-_ERRORS: Errors = {NoSuchQueueError: (404, "there is no queue {.args[0]!r}"), InvalidAttributeError: (400, "{}")}
+_ERRORS: Errors = {
+    NoSuchQueueError: (404, "there is no queue {.args[0]!r}"),
+    **dict.fromkeys((InvalidAttributeError, ShardConflictError), (400, "{}")),
+}
 
 
 class PauseApi(Handlers):

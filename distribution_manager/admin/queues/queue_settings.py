@@ -44,6 +44,7 @@ class QueueSettingsApi(Handlers):
             "policy": queue.attributes.get("Policy"),
             "dead_letter_sources": [source.name for source in sources[:SOURCES_MAX]],
             "dead_letter_source_count": len(sources),
+            "max_rate": int(queue.attributes.get("MaxRate", 0)) or None,
         }
 
     @handles(routes.REMOVE_POLICY, {NoSuchQueueError: (404, "there is no queue {.args[0]!r}")})

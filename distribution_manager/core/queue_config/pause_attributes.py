@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from shadowq.admin.status import PauseState
+from shadowq.protocol.commands import NO_END_MS, Pause
 
 PAUSED = "Paused"
 PAUSE_REASON = "PauseReason"
@@ -18,6 +19,24 @@ PAUSED_AT = "PausedAt"
 """Managers set this one and the one before. Times are in Unix seconds."""
 PAUSE_SETTINGS = (PAUSED, PAUSE_REASON, PAUSED_UNTIL)
 PAUSE_ATTRIBUTES = frozenset({*PAUSE_SETTINGS, PAUSED_BY, PAUSED_AT})
+PAUSE_TIMES = (PAUSED_UNTIL, PAUSED_AT)
+_TIME_DIGITS_MAX = 11
+
+
+def is_time(text: str) -> bool:
+    return text.isascii() and text.isdigit() and len(text) <= _TIME_DIGITS_MAX
+
+
+def pause_for_log(attributes: Mapping[str, str]) -> Pause | None:
+    """Also after its end: only the shard's own time decides that."""
+    pause = pause_of(attributes, -1)
+    return pause and Pause(NO_END_MS if pause["until_ms"] is None else pause["until_ms"], pause["by"], pause["reason"])
+
+
+def without_ended_pause(attributes: dict[str, str], unix_ms: int) -> dict[str, str]:
+    if pause_of(attributes, unix_ms):
+        return attributes
+    return {name: text for name, text in attributes.items() if name not in PAUSE_ATTRIBUTES}
 
 
 def pause_of(attributes: Mapping[str, str], unix_ms: int) -> PauseState | None:

@@ -2,7 +2,7 @@
 
 A new attribute begins here. Its possible values are in queues/attribute_validation.py. If nodes need it, it is also a
 field of ``Settings`` in shadowq/protocol/commands.py. Those for tasks and copies are in task_attributes.py, those for
-shards in shard_layout.py.
+shards in shard_layout.py, and those of a pause in pause_attributes.py.
 
 Model: ``QueueMetadata.attributes`` holds the attributes that were set, as validated strings. All others have defaults.
 Invariant: these functions never fail on metadata that the queue service has validated or ``decode_queue`` has read.
@@ -16,6 +16,14 @@ from typing import Any
 import msgspec
 
 from distribution_manager.core.cluster.records import QueueMetadata, decode_record, meta_key, unreadable
+from distribution_manager.core.queue_config.pause_attributes import (
+    PAUSE_SETTINGS,
+    PAUSE_TIMES,
+    PAUSED_AT,
+    PAUSED_BY,
+    is_time,
+    pause_for_log,
+)
 from distribution_manager.core.queue_config.schedule_attributes import running_schedules, schedules_of
 from distribution_manager.core.queue_config.shard_layout import (
     SHARD_BYTES,
@@ -25,6 +33,7 @@ from distribution_manager.core.queue_config.shard_layout import (
     evicts,
     is_asynchronous,
     most_shards,
+    record_for_log,
     shard_defaults,
     shard_of_group,
 )
@@ -32,10 +41,12 @@ from distribution_manager.core.queue_config.task_attributes import (
     TASK_NUMBERS,
     TASK_TAGS,
     is_task_attribute,
+    tags_of,
     with_task_settings,
 )
+from shadowq.protocol import versions
 from shadowq.protocol.answers import DECODING_ERRORS
-from shadowq.protocol.commands import Settings, ShardKey
+from shadowq.protocol.commands import NO_QUEUE_RECORD, Configure, Settings, ShardKey
 from shadowq.protocol.limits import MESSAGE_BYTES_MAX, RETENTION_SECONDS_DEFAULT, VISIBILITY_SECONDS_DEFAULT
 
 SHADOW_FACTOR = "ShadowFactor"
@@ -73,6 +84,7 @@ TAGS: Mapping[str, str] = {
     "shadowq:promotion-disk-free-percent": PROMOTION_DISK_FREE_PERCENT,
     **TASK_TAGS,
     **SHARD_TAGS,
+    **tags_of(PAUSE_SETTINGS),
 }
 """The attribute that each of ShadowQ's tags sets."""
 
@@ -122,7 +134,9 @@ def decode_queue(key: str, value: bytes) -> QueueMetadata:
             raise unreadable(key, "QueueMetadata", f"{name} is not a number of at most {_digits_max(name)} digits")
         if name in _POLICIES and not _is_policy(name, text):
             raise unreadable(key, "QueueMetadata", f"{name} is not a valid policy")
-        if is_task_attribute(name) and not _is_task_setting(name, text):
+        if (name in PAUSE_TIMES and not is_time(text)) or (
+            is_task_attribute(name) and not _is_task_setting(name, text)
+        ):
             raise unreadable(key, "QueueMetadata", f"{name} has an invalid value")
     return metadata
 
@@ -182,6 +196,8 @@ def differing_attribute(
     if shadow_factor is not None and shadow_factor != metadata.shadow_factor:
         return SHADOW_FACTOR
     for name, value in attributes.items():
+        if name in (PAUSED_BY, PAUSED_AT):
+            continue
         if held.get(name, "") != value and not _same_policy(name, held.get(name, ""), value):
             return name
     return None
@@ -205,6 +221,7 @@ def settings_of(metadata: QueueMetadata, shard: ShardKey = "") -> Settings:
         bytes_max=int(attributes.get(SHARD_BYTES, 0)),
         evicts=evicts(metadata),
         acknowledges_first=is_asynchronous(metadata),
+        pause=pause_for_log(metadata.attributes),
     )
     settings = with_task_settings(settings, metadata.attributes)
     if not settings.schedules:
@@ -215,6 +232,21 @@ def settings_of(metadata: QueueMetadata, shard: ShardKey = "") -> Settings:
         if shard_of_group(metadata, schedule.message(name, 0, fifo=metadata.fifo).group_id) == (shard or metadata.home)
     )
     return msgspec.structs.replace(settings, schedules=here)
+
+
+def configures(metadata: QueueMetadata, cluster_version: int) -> dict[ShardKey, Configure]:
+    """What puts a change in force, for each shard that may hold messages.
+
+    With the record in its log, a shard ignores older settings. So an owner that has not heard of a pause, or a
+    change that the pause has overtaken, cannot undo it. A shard that opens later does so by a newer record.
+    """
+    has_record = cluster_version >= versions.PAUSES
+    return {
+        shard: Configure(
+            settings_of(metadata, shard), record_for_log(metadata, shard) if has_record else NO_QUEUE_RECORD
+        )
+        for shard in metadata.live_shards
+    }
 
 
 def region_names(text: str) -> list[str]:

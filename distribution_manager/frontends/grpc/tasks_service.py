@@ -17,6 +17,7 @@ import grpc
 from google.protobuf.message import Message
 from google.rpc import error_details_pb2, status_pb2
 
+from distribution_manager.core.queue_config.pause_attributes import without_ended_pause
 from distribution_manager.frontends.calls.callers import Caller, Gate
 from distribution_manager.frontends.calls.errors import RETRY_AFTER_S, CallError, Code, check_range, refused
 from distribution_manager.frontends.calls.watching import check_name, counts_of, task_changes
@@ -109,7 +110,8 @@ class TasksService:
 
     async def _get_queue_attributes(self, caller: Caller, request: pb.GetQueueAttributesRequest, _: object) -> Message:
         with caller.call("GetQueueAttributes") as call:
-            return pb.QueueAttributes(attributes=(await call.queue(request.queue)).attributes)
+            queue = await call.queue(request.queue)
+            return pb.QueueAttributes(attributes=without_ended_pause(queue.attributes, self._gate.queues.unix_ms))
 
     async def _set_queue_attributes(
         self, caller: Caller, request: pb.SetQueueAttributesRequest, context: Any

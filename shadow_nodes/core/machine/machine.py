@@ -51,6 +51,7 @@ from shadow_nodes.core.store_interface import Row, RowChanges
 from shadowq.protocol import versions
 from shadowq.protocol.browsing import Browse, Browsed
 from shadowq.protocol.commands import (
+    NO_END_MS,
     Accept,
     Bars,
     Batch,
@@ -408,6 +409,9 @@ class Machine:
             has_size = settings.messages_max or settings.bytes_max
             may_refuse = settings.fifo or has_size or state.queue.closed or state.sealed
             summary = replace(summary, acknowledges_first=not may_refuse)
+        if settings.pause is not None and (end_ms := state.pause_end_ms) > now_ms:
+            ends = (summary.next_ready_ms, 0 if settings.pause.until_unix_ms == NO_END_MS else end_ms)
+            return replace(summary, ready=0, next_ready_ms=min(filter(None, ends), default=0))
         if settings.fifo and summary.in_flight >= receiving.in_flight_max_fifo(state):
             return replace(summary, ready=0)
         return summary

@@ -187,6 +187,11 @@ class State:
         return len(self.table.messages) + self.tail.count
 
     @property
+    def pause_end_ms(self) -> int:
+        """The shard's time before which no message is delivered."""
+        return 0 if self.settings.pause is None else self.settings.pause.until_unix_ms - self.unix_offset_ms
+
+    @property
     def message_count(self) -> int:
         return len(self.table.messages) + self.tail.count + (self.index.tasks.count if self.task_mode else 0)
 

@@ -2,7 +2,7 @@
 
 A receive deletes the expired messages that it meets, and dead-letters those that were received too often. An entry does
 that with at most EXPIRE_PER_ENTRY_MAX messages, or MOVED_PER_ENTRY_BYTES_MAX. So a receive may return fewer messages
-than there are.
+than there are. In a paused queue it changes nothing, except that a retry gets what its call has taken before.
 """
 
 from __future__ import annotations
@@ -58,6 +58,8 @@ def _receive(state: State, command: Receive) -> Batch | Refused:
     if not 0 <= timeout_ms <= VISIBILITY_TIMEOUT_MAX_MS:
         timeout_ms = 0 if timeout_ms < 0 else VISIBILITY_TIMEOUT_MAX_MS
     until_ms = now_ms + timeout_ms
+    if settings.pause is not None and state.pause_end_ms > now_ms:
+        return _batch(_give_again(state, command, until_ms), until_ms, now_ms)
     if command.consumer and settings.dead_letter_queue and bridge_loans.lends_to(state, command.consumer):
         state.enter_task_mode()  # only a task tells deliveries from attempts
     take = _take_tasks if state.task_mode else _take
