@@ -10,11 +10,18 @@ groups:
           max by (queue) (last_over_time(shadowq_queue_oldest_message_age_seconds[2m])) > 10
           unless on (queue) max by (queue) (last_over_time(shadowq_queue_dead_letters[2m])) > 0
           unless on (queue) max by (queue) (shadowq_queue_messages{state!="delayed"}) == 0
+          unless on (queue) last_over_time(shadowq_queue_paused_retention_ratio[2m])
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: 'Queue {{ $labels.queue }}: the oldest message has waited for {{ $value | humanizeDuration }}'
           runbook: docs/alerts.md#shadowqmessageswait
+      - alert: ShadowQPausedQueueExpires
+        expr: max by (queue) (last_over_time(shadowq_queue_paused_retention_ratio[2m])) > 0.5
+        labels: {severity: critical}
+        annotations:
+          summary: 'Queue {{ $labels.queue }} is paused, and its oldest message has used {{ $value | humanizePercentage }} of the retention period'
+          runbook: docs/alerts.md#shadowqpausedqueueexpires
       - alert: ShadowQDeadLetters
         expr: max by (queue) (last_over_time(shadowq_queue_dead_letters[2m])) > 0
         for: 1m

@@ -22,6 +22,22 @@ tests:
               summary: slow does not keep up with replication
               runbook: docs/alerts.md#shadowqreplicalags
 
+  - name: a pause is no alarm until half of the retention period has passed, also across a takeover
+    interval: 15s
+    input_series:
+      - {series: 'shadowq_queue_oldest_message_age_seconds{queue="orders",instance="m1"}', values: 0+15x24 stale}
+      - {series: 'shadowq_queue_paused_retention_ratio{queue="orders",instance="m1"}', values: 0+0.025x24 stale}
+    alert_rule_test:
+      - {alertname: ShadowQMessagesWait, eval_time: 6m}
+      - {alertname: ShadowQPausedQueueExpires, eval_time: 4m}
+      - alertname: ShadowQPausedQueueExpires
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {severity: critical, queue: orders}
+            exp_annotations:
+              summary: Queue orders is paused, and its oldest message has used 60% of the retention period
+              runbook: docs/alerts.md#shadowqpausedqueueexpires
+
   - name: a takeover interrupts no alert about a queue, and counts no message twice
     interval: 15s
     input_series:

@@ -22,7 +22,7 @@ from distribution_manager.core.placement.load_signals import Signal
 from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard.owner import ShardOwner
 from distribution_manager.driver import ManagerDriver
-from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.commands import NO_END_MS, ShardKey
 from shadowq.runtime.slices import in_slices, one_by_one
 
 QUEUES_SHOWN_MAX = 1_000
@@ -228,6 +228,8 @@ class QueueMetrics:
         outbox = Family("shadowq_queue_outbox_messages", "gauge", text, _SHARD)
         text = "Time the outbox has made no progress"
         stalled = Family("shadowq_queue_outbox_stalled_seconds", "gauge", text, _SHARD)
+        text = "Age of a paused queue's oldest message, as a fraction of its retention period; absent unless paused"
+        paused = Family("shadowq_queue_paused_retention_ratio", "gauge", text, _SHARD)
         load = _Load()
         async for owner in one_by_one(shown):
             leader, queue = owner.leader, self._labels(owner.shard)
@@ -242,12 +244,15 @@ class QueueMetrics:
                 outbox.add(queue, summary.outbox)
                 stalled.add(queue, leader.housekeeping.outbox_stalled_ms() / 1000)
             ages.add(queue, leader.summaries.oldest_age_ms() / 1000)
+            if _is_paused(leader):
+                paused.add(queue, leader.summaries.oldest_age_ms() / leader.configuration.settings.retention_ms)
             dead_letters.add(queue, summary.dead_letters)
             sent.add(queue, owner.traffic.messages_total)
             epochs.add(queue, leader.record.epoch)
             self._add_load(load, owner.shard, queue)
             self._renew_summary(leader)
-        return [messages, ages, dead_letters, sent, epochs, outbox, stalled, load.values, load.forecasts, load.over]
+        loads = load.values, load.forecasts, load.over
+        return [messages, ages, paused, dead_letters, sent, epochs, outbox, stalled, *loads]
 
     def _labels(self, shard: ShardKey) -> str:
         """Empty if the queue is deleted. The home shard has no label, so its series go on when shards are added."""
@@ -286,9 +291,14 @@ class QueueMetrics:
 
 
 def _importance(leader: Leader, owner: ShardOwner) -> int:
-    """The longest wait decides; between queues without messages, the number of those that were sent."""
+    """Paused queues with messages come first. Then the longest wait decides, and then the messages that were sent."""
     waited_ms = max(leader.summaries.oldest_age_ms(), leader.housekeeping.outbox_stalled_ms())
-    return _rank(waited_ms, owner.traffic.messages_total)
+    return _rank(NO_END_MS if waited_ms and _is_paused(leader) else waited_ms, owner.traffic.messages_total)
+
+
+def _is_paused(leader: Leader) -> bool:
+    pause = leader.configuration.settings.pause
+    return pause is not None and leader.unix_ms < pause.until_unix_ms
 
 
 def _rank(first: int, second: int) -> int:
