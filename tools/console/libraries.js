@@ -13,6 +13,6 @@ export {
 } from "@tanstack/preact-table";
 export { default as uPlot } from "uplot";
 export {
-  ArrowDown, ArrowLeftRight, ArrowUp, Download, Globe, KeyRound, Layers, LogOut, Plus, Search, Send, Server, ShieldCheck,
-  SunMoon, X,
+  ArrowDown, ArrowLeftRight, ArrowUp, Download, Globe, KeyRound, Layers, LogOut, Pause, Play, Plus, Search, Send, Server,
+  ShieldCheck, SunMoon, X,
 } from "lucide";

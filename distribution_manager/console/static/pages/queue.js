@@ -10,6 +10,7 @@ import { Table } from "../parts/table.js";
 import { ArrowLeftRight, Send, html, useState } from "../vendor/libraries.js";
 import { Messages, namedValue } from "./messages.js";
 import { Promote } from "./moves.js";
+import { PauseButton, PauseNote } from "./pause.js";
 import { oldest, ratesOf } from "./queues.js";
 import { Settings, deadLetterMark, useSettings } from "./settings.js";
 
@@ -23,6 +24,7 @@ export function Queue({ cluster, name }) {
   function changed() {
     setChanges((count) => count + 1);
     found.renew();
+    settings.renew();
   }
   if (!queue) {
     const missing = cluster.etcd.healthy ? "There is no such queue." : "Unknown, while etcd is unreachable.";
@@ -44,6 +46,7 @@ export function Queue({ cluster, name }) {
   const promote = () => openDialog(html`<${Promote} queue=${name} regions=${regions} shards=${queue.shards} />`);
   return html`
     <${Heading} title=${name} about=${about}>
+      <${PauseButton} queue=${queue} changed=${changed} />
       ${may("operate") && queue.shadows.length > 0 && html`
         <button onClick=${promote}>
           <${Icon} of=${ArrowLeftRight} />Promote
@@ -55,6 +58,7 @@ export function Queue({ cluster, name }) {
     <//>
     <${Problem} error=${found.error} />
     <${Verdict} of=${queue.verdict} />
+    <${PauseNote} queue=${queue} rate=${settings.value?.max_rate} changed=${changed} />
     <${Facts} kind="figures" of=${{
       Messages: number(queue.depth),
       "In flight": number(queue.in_flight),

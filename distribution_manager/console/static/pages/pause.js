@@ -1,0 +1,70 @@
+// Pausing and resuming a queue.
+// Invariant: all attempts of a dialog have one job id, so a late one cannot undo what somebody has done since.
+
+import { may, post, randomHex } from "../api.js";
+import { counted, time } from "../format.js";
+import { FormDialog, openDialog, tell } from "../parts/dialogs.js";
+import { Field, Icon } from "../parts/elements.js";
+import { Pause, Play, html, useState } from "../vendor/libraries.js";
+
+const ENDS = [
+  ["", "When somebody resumes it"], [900, "After 15 minutes"], [3_600, "After 1 hour"], [21_600, "After 6 hours"],
+  [86_400, "After 1 day"],
+];
+
+export function PauseButton({ queue, changed }) {
+  const [dialog, icon, text] = queue.pause ? [ResumeQueue, Play, "Resume queue"] : [PauseQueue, Pause, "Pause queue"];
+  return may("operate") && html`
+    <button onClick=${() => openDialog(html`<${dialog} queue=${queue} changed=${changed} />`)}>
+      <${Icon} of=${icon} />${text}
+    </button>`;
+}
+
+// Says why the queue holds its messages back, if it does.
+export function PauseNote({ queue: { name, pause }, rate, changed }) {
+  if (pause) {
+    return html`
+      <p class="note warn" role="status">
+        <strong>Paused</strong> by ${pause.by} since ${time(pause.since_ms)}
+        ${pause.until_ms && `, until ${time(pause.until_ms)}`}${pause.reason ? html`: <bdi>${pause.reason}</bdi>` : "."}
+      </p>`;
+  }
+  const lift = () => post("unpause", { queue: name, max_rate: 0, job: randomHex(16) })
+    .then(changed, (error) => tell(`The limit stays: ${error.message}`));
+  return rate && html`
+    <p class="note info">
+      Consumers get at most ${counted(rate, "message")} per second (MaxRate).${" "}
+      ${may("operate") && html`<button class="link" onClick=${lift}>Remove the limit</button>`}
+    </p>`;
+}
+
+function PauseQueue({ queue: { name }, changed }) {
+  const [job] = useState(() => randomHex(16));
+  async function pause({ reason, seconds }) {
+    await post("pause", { queue: name, job, reason, seconds: seconds || undefined });
+    changed();
+    return `Queue ${name} is paused.`;
+  }
+  return html`
+    <${FormDialog} title="Pause ${name}" verb="Pause" act=${pause}>
+      <p>Consumers in all regions get no more messages, and can finish those that they have. Sends go on.</p>
+      <${Field} label="Reason" name="reason" maxlength="256" />
+      <${Field} label="Ends" name="seconds" options=${ENDS} />
+    <//>`;
+}
+
+function ResumeQueue({ queue: { name, depth, shards }, changed }) {
+  const [job] = useState(() => randomHex(16));
+  async function resume({ rate }) {
+    await post("unpause", { queue: name, job, max_rate: rate || undefined });
+    changed();
+    return `Queue ${name} delivers messages again.`;
+  }
+  return html`
+    <${FormDialog} title="Resume ${name}" verb="Resume" act=${resume}>
+      <p>The queue has ${counted(depth, "message")}.</p>
+      ${shards === 1 && html`
+        <${Field} label="Limit (messages per second)" name="rate" type="number" min="1" placeholder="Unchanged"
+          hint="Sets MaxRate, so that the backlog does not flood your consumers. It stays until you remove it." />`}
+    <//>`;
+}
