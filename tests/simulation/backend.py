@@ -10,9 +10,9 @@ from distribution_manager.core.cluster.records import QueueMetadata, UnreadableV
 from distribution_manager.core.metadata import queue_transactions
 from distribution_manager.core.placement.placement import NotEnoughRegionsError, placements
 from distribution_manager.core.placement.queue_preferences import preferences_of
-from distribution_manager.core.queue_config.queue_attributes import settings_of
+from distribution_manager.core.queue_config.queue_attributes import configures
 from distribution_manager.core.routing.request import Request
-from shadowq.protocol.commands import Batch, Command, Configure, Refused, Result, Seal, Summary
+from shadowq.protocol.commands import Batch, Command, Refused, Result, Seal, Summary
 from shadowq.protocol.ids import SESSION_BITS
 from tests.simulation.history import Op
 from tests.simulation.manager_process import ManagerProcess
@@ -136,7 +136,7 @@ class Backend:
 
         def changed(status: str, value: Any) -> None:
             if status == "ok":
-                self._submit(value, op, Configure(settings_of(value)), 0, answer)
+                self._submit(value, op, configures(value, self.process.core.env.version)[value.home], 0, answer)
             else:
                 answer(status, None)
 

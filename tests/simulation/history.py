@@ -34,7 +34,7 @@ class GotMessage(msgspec.Struct, frozen=True):
 
 
 class Op(msgspec.Struct):
-    """``kind``: send, receive, delete, change, purge, create, drop, configure, describe, cancel.
+    """``kind``: send, receive, delete, change, purge, create, drop, configure, describe, cancel, pause.
 
     ``queue`` is the queue's id. A queue that was deleted and created again has a new id. ``visible_ms``: the visibility
     timeout of a receive, or the new one of a change. ``handles``: (key, delivery) of deletes and changes.

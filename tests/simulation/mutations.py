@@ -20,6 +20,7 @@ from tests.simulation.delegation_mutations import DELEGATION_MUTATIONS
 from tests.simulation.flows.mutations import FLOW_MUTATIONS
 from tests.simulation.mutation import MANAGER, NODE, STORAGE, Mutation
 from tests.simulation.outages.mutations import CLAIM_MUTATIONS, VERDICT_MUTATIONS
+from tests.simulation.pause_mutations import PAUSE_MUTATIONS
 from tests.simulation.retry_mutations import RETRY_MUTATIONS
 from tests.simulation.shards.mutations import SHARD_MUTATIONS
 from tests.simulation.tasks.mutations import TASK_MUTATIONS
@@ -588,6 +589,7 @@ MUTATIONS = (
     *SHARD_MUTATIONS,
     *RETRY_MUTATIONS,
     *DELEGATION_MUTATIONS,
+    *PAUSE_MUTATIONS,
     *ASYNC_MUTATIONS,
     *FLOW_MUTATIONS,
     Mutation(

@@ -106,6 +106,9 @@ BUNDLE_PROFILES = ("all", "all", "deep", "tasks", "tasks", "shards", "calm-shard
 """The profile ``bundles`` is one of these, with operations as large as a manager makes them of single calls."""
 FILE_PROFILES = ("all", "nodes", "disks", "deep", "deep", "tails", "healing", "relearn", "tasks", "shards", "bundles")
 """The profile ``files`` is one of these, on the store of production."""
+PAUSE_PROFILES = ("all", "shards", "shards", "calm-shards", "etcd", "locks", "restored", "outages", "async", "tasks")
+PAUSES_SEED_MIN, PAUSES_CHANCE = 314_766, 0.2
+"""Earlier seeds of the swarm have no pauses, so those of seeds.txt keep their plans."""
 BIT_ROT_PROFILES = ("all", "nodes", "deep", "tasks", "disks", "tails")
 BIT_ROT_FAULTS = 40
 MODELLED_KINDS = frozenset({"node_corrupt", "node_damage"})
@@ -188,6 +191,8 @@ class Plan(msgspec.Struct):
     workflows: bool = False
     """The tasks meet the rules of version 5: redrives, short retention periods, and results that are kept apart."""
     shards: bool = False
+    pauses: bool = False
+    """An operator pauses and resumes the queues: see pauses.py."""
     bundles: bool = False
     files: bool = False
     """Nodes have the store of production: see file_store.py."""
@@ -206,6 +211,8 @@ def make_plan(seed: int, profile: str = "all") -> Plan:
     plan = _plan(seed, profile)
     if profile == "tasks" and seed % 4 in {0, 3}:  # this leaves out the older seeds of seeds.txt
         plan = _with_workflows(plan, Random(f"workflows {seed}"))
+    if profile == "swarm" and seed >= PAUSES_SEED_MIN and Random(f"pauses {seed}").random() < PAUSES_CHANCE:
+        plan.pauses = plan.flows is None
     if plan.promises_success:
         plan.visible_ms_min = _receive_ms(plan)
     stored = Random(f"stored {seed} {profile}")
@@ -240,6 +247,8 @@ def _plan(seed: int, profile: str) -> Plan:  # noqa: PLR0911 (one case each)
         return _asynchronous(_plan(seed, random.choice(ASYNC_PROFILES[profile])), random)
     if profile in BALANCE_PROFILES:
         return _with_more_nodes(_plan(seed, random.choice(BALANCE_PROFILES[profile])), random)
+    if profile == "pauses":
+        return _with_pauses(_plan(seed, random.choice(PAUSE_PROFILES)))
     if profile == "bundles":
         return _with_bundles(seed, random.choice(BUNDLE_PROFILES), random)
     if profile == "files":
@@ -512,6 +521,13 @@ def _with_outages(plan: Plan, random: Random) -> Plan:
         clients=5,
         think_us=150 * MS,
         timeouts_us=(SECOND, SECOND, 3 * SECOND),
+    )
+
+
+def _with_pauses(plan: Plan) -> Plan:
+    faults = [fault for fault in plan.faults if fault.kind != "finish_upgrade"]
+    return msgspec.structs.replace(
+        plan, pauses=True, version=NEWEST, faults=faults, think_us=min(plan.think_us, 150 * MS)
     )
 
 

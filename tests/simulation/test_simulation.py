@@ -22,6 +22,7 @@ SEEDS = {
     **dict.fromkeys((*SHARD_PROFILES, *ASYNC_PROFILES), (1, 15)),
     **dict.fromkeys(BALANCE_PROFILES, (1, 8)),
     "mixed-tasks": (2, 30),
+    "pauses": (8, 60),
     "repairs": (1, 25),
     "targets": (2, 30),
     "payloads": (2, 8),
@@ -37,7 +38,7 @@ SEEDS = {
 QUICK_SEEDS = {
     "swarm": 2,
     "all": 1,
-    **dict.fromkeys(("tasks", "outages", "shards", "async", "repairs", "files"), 1),
+    **dict.fromkeys(("tasks", "outages", "shards", "async", "repairs", "files", "pauses"), 1),
 }
 """How many of them ``make test`` runs."""
 QUICK_REGRESSIONS, SHORT_REGRESSIONS = 3, 25

@@ -298,6 +298,11 @@ class Watch:
         entries = self.applied.get(shard, {})
         after = [entries[number] for number in range(seq + 1, max(entries, default=0) + 1) if number in entries]
         kept = all(isinstance(item.command, GROWING) for entry in after for item in entry.operations)
+        kept &= not any(
+            type(item.command) is Configure and item.command.settings.pause
+            for entry in after
+            for item in entry.operations
+        )
         if ready and kept and not self.world.history.may_fall_short and not self.world.is_deleted(shard):
             self.violation("empty", f"{shard}: empty, though {ready} messages were ready since entry {seq}")
 

@@ -46,6 +46,7 @@ from tests.simulation.manager_process import ManagerProcess
 from tests.simulation.node_process import NodeProcess
 from tests.simulation.outages.members import Members
 from tests.simulation.owners import Owners
+from tests.simulation.pauses import Pauser
 from tests.simulation.plan import Plan
 from tests.simulation.refusals import Refusals
 from tests.simulation.shards.clients import ShardsClient, ShardsDrainer, ShardsTaskClient
@@ -132,6 +133,7 @@ class World(Chance):
         self._reached: dict[str, int] = {}
         self._flows = None if plan.flows is None else Flows(self, plan.flows)
         self.history.may_fall_short |= plan.flows is not None
+        self.pauser = Pauser(self) if plan.pauses else None
         self._layouts = Layouts(self) if plan.shards else None
         self.history.may_fall_short |= plan.shards and not plan.promises_success  # a shard may be silent
 
@@ -253,6 +255,8 @@ class World(Chance):
             kind(self, f"c{number}").start()
         if self._flows is not None:
             self._flows.operator.start()
+        if self.pauser is not None:
+            self.pauser.start()
         if tasks is not None and "redrives" in tasks.features:
             Redriver(self, tasks).start()
 
@@ -332,6 +336,7 @@ class World(Chance):
         self.refusals.judge()
         violations = list(self.watch.violations)
         violations += self._check_history() + check_takeovers(self.history)
+        violations += self.pauser.judge() if self.pauser else []
         if self.plan.promises_success:
             dropped = {op.queue for op in self.history.of("drop")}
             victims = self.faults.victims if hasattr(self, "faults") else []
@@ -343,6 +348,7 @@ class World(Chance):
                 and op.queue not in dropped
                 and not op.abandoned
                 and op.manager not in victims
+                and op.kind != "pause"  # it needs etcd, and a restored one refuses it for a while
                 and not (op.kind == "configure" and op.manager in self.faults.cut_from_etcd)
             ][:5]
         faults = self.faults.happened if hasattr(self, "faults") else {}

@@ -25,8 +25,9 @@ def check_empty_answers(history: History) -> list[tuple[str, str]]:
         if got.delivery == 1 and since_us is not None and got.body not in delayed and op.queue not in fifo:
             there.setdefault(op.queue, []).append((since_us, op.invoked_us, got.body))
     found = []
+    paused = {op.queue for op in history.of("pause")}  # watch.py checks their empty answers against the log
     for op in history.of("receive"):
-        if op.status == "ok" and not op.got and op.completed_us is not None:
+        if op.status == "ok" and not op.got and op.completed_us is not None and op.queue not in paused:
             for since_us, until_us, body in there.get(op.queue, []):
                 if since_us < op.invoked_us and op.completed_us < until_us:
                     found.append(("empty", f"receive {op.number} was empty though {body} was there"))

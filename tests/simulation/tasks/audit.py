@@ -376,6 +376,8 @@ class Audit:
         got = [(message, one) for one in batch.messages if (message := self._identify(one)) is not None]
         # a repeated receive gets the messages again that it has in flight
         new = [m for m, one in got if one.delivery != m.receives or m.in_flight_until_ms <= ledger.now_ms]
+        if new and ledger.is_paused:
+            ledger.report("pause", f"{new[0]} was delivered while its queue was paused")
         if ledger.settings.fifo:
             promises.check_turns(ledger, sorted({message.group for message in new}))
         for place, (message, one) in enumerate(got):

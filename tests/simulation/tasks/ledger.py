@@ -379,4 +379,9 @@ class Ledger:
 
     def owed(self) -> list[Message]:
         """While there are such messages, no receive may be answered empty."""
-        return self.available() if self.prompt and self.has_room(self.settings.rules.queue_limits, None) else []
+        may_deliver = not self.is_paused and self.has_room(self.settings.rules.queue_limits, None)
+        return self.available() if self.prompt and may_deliver else []
+
+    @property
+    def is_paused(self) -> bool:
+        return self.settings.pause is not None and self.now_ms + self.unix_offset_ms < self.settings.pause.until_unix_ms
