@@ -7,9 +7,10 @@ not wait behind a large request.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import random
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -155,6 +156,7 @@ class Channels:
         if not self._all:
             refuse_gevent("a Client", "use BlockingClient")
             self._loop = asyncio.get_running_loop()
+            _drop_late_completions(self._loop)
             managers = self._all = [Manager(index, *target) for index, target in enumerate(self._targets)]
             self.prober = Prober(
                 len(managers), lambda index: managers[index].probe(self.prober.failover.probe_headers(index))
@@ -176,6 +178,27 @@ class Channels:
             await self.prober.close()
         for manager in managers:
             await manager.close()
+
+
+def _drop_late_completions(loop: asyncio.AbstractEventLoop) -> None:
+    """Makes the loop ignore gRPC's callbacks once it is closed. All others are refused as usual.
+
+    The operations of a cancelled call, such as the wait for its status, complete a moment later, and gRPC offers no way
+    to await that. Any loop of the process may then pick them up, and would log that it cannot pass them to this one.
+    """
+    schedule = loop.call_soon_threadsafe
+
+    def schedule_unless_late(callback: Callable[..., object], *arguments: Any, **options: Any) -> asyncio.Handle | None:
+        try:
+            return schedule(callback, *arguments, **options)
+        except RuntimeError:
+            if loop.is_closed() and getattr(callback, "__module__", None) == "grpc._cython.cygrpc":
+                return None
+            raise
+
+    if getattr(schedule, "__module__", None) != __name__:
+        with contextlib.suppress(AttributeError):  # a loop that is written in C may take no attributes
+            loop.call_soon_threadsafe = schedule_unless_late  # type: ignore[method-assign, assignment]
 
 
 def _channel(address: str, credentials: Any) -> Any:
