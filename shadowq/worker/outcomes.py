@@ -11,7 +11,7 @@ from shadowq.v1 import ERROR_BYTES_MAX, NO_RESULT, RESULT_BYTES_MAX, TEXT_BYTES_
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.v1.texts import fitted
 from shadowq.worker.handler import Handler
-from shadowq.worker.task import Fail, Retry, Task, Unstorable, short_text_of, unstorable
+from shadowq.worker.task import Fail, Retry, Snooze, Task, Unstorable, short_text_of, unstorable
 
 NO_ATTEMPT_LEFT = "no attempt is left"
 STOPPED = "interrupted: its worker has stopped"
@@ -32,6 +32,18 @@ def failure_of(error: BaseException) -> pb.Failure:
     summary = f"{type(error).__qualname__}: {text}".removesuffix(": ")
     return pb.Failure(
         error=fitted(summary, ERROR_BYTES_MAX), traceback=fitted(traceback_of(error), TRACEBACK_BYTES_MAX)
+    )
+
+
+def unwrapped(error: BaseException) -> BaseException:
+    """What a group means that holds only Fail, Retry and Snooze: the gravest, and of those the longest delay."""
+    if not isinstance(error, BaseExceptionGroup):
+        return error
+    members = [unwrapped(one) for one in error.exceptions]
+    if not all(isinstance(one, Fail | Retry | Snooze) for one in members):
+        return error
+    return max(
+        members, key=lambda one: (isinstance(one, Fail), isinstance(one, Retry), getattr(one, "delay_s", 0) or 0)
     )
 
 

@@ -237,11 +237,12 @@ class Run:
                 self._quiet_until_s = self._loop.time() + STALLED_S
                 log.warning("%s: such tasks wait for another worker", reason)
             return outcomes.unstarted(PASS_ON_S)
-        except Snooze as snooze:
-            return outcomes.snoozed(snooze.delay_s)
         except BaseException as error:
             if _is_interruption(error):
                 raise
+            error = outcomes.unwrapped(error)
+            if isinstance(error, Snooze):
+                return outcomes.snoozed(error.delay_s)
             if self._failures is not None:
                 self._failures.append(error)
             is_last = not isinstance(error, Fail) and await self._is_last_attempt(handler, held.task)

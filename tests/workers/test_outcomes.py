@@ -10,7 +10,7 @@ import boto3
 import pytest
 
 from distribution_manager.queues.service import QueueService
-from shadowq import BlockingClient, Client, ResultUnavailable, Retry, Snooze, TaskFailed, Worker, current_task
+from shadowq import BlockingClient, Client, Fail, ResultUnavailable, Retry, Snooze, TaskFailed, Worker, current_task
 from shadowq_dev.testing import ShadowQ
 from tests.waiting import wait_for
 from tests.workers.older_cluster import pretend_version
@@ -199,6 +199,41 @@ async def test_a_task_snoozes_beyond_its_attempts_and_its_retention_period(shado
         assert await worker.drain() == []
         shadowq.advance(DAY_S / 2)
     assert (job.result(), job.status().attempts, job.status().failures) == (12, 1, ())
+
+
+@pytest.mark.parametrize(
+    ("raised", "failures", "state", "waits_a_day"),
+    [
+        ([Snooze(DAY_S)], [], "delayed", True),
+        ([Retry(DAY_S)], [Retry], "delayed", True),
+        ([Fail("no")], [Fail], "dead-lettered", False),
+        ([Snooze(60), ExceptionGroup("inner", [Snooze(DAY_S)])], [], "delayed", True),
+        ([Snooze(DAY_S), Retry()], [Retry], "delayed", False),
+        ([Retry(DAY_S), Fail("no")], [Fail], "dead-lettered", False),
+        ([Snooze(DAY_S), KeyError()], [ExceptionGroup], "delayed", False),
+        ([Fail("no"), ExceptionGroup("inner", [KeyError()])], [ExceptionGroup], "delayed", False),
+    ],
+)
+async def test_an_outcome_keeps_its_meaning_in_a_task_group(
+    shadowq: ShadowQ, raised: list[Exception], failures: list[type], state: str, *, waits_a_day: bool
+) -> None:
+    app = Worker()
+
+    async def end_with(error: Exception) -> None:
+        raise error
+
+    @app.queue("q").task("parts")
+    async def parts() -> None:
+        async with asyncio.TaskGroup() as group:
+            for error in raised:
+                group.create_task(end_with(error))
+
+    job, client = await parts.asubmit(), BlockingClient()
+    assert list(map(type, await app.drain())) == failures
+    status = client.status("q", job.id)
+    assert (status.state, len(status.failures)) == (state, len(failures))
+    shadowq.advance(DAY_S // 2)
+    assert client.counts("q").delayed == waits_a_day
 
 
 async def test_an_older_cluster_waits_as_long_as_it_can(shadowq: ShadowQ, caplog: pytest.LogCaptureFixture) -> None:
