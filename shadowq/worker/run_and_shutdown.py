@@ -25,7 +25,7 @@ from shadowq.protocol.tasks import NO_REPORT
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.worker import outcomes
 from shadowq.worker.channels import ClientError
-from shadowq.worker.client import Client
+from shadowq.worker.client import Client, Counts
 from shadowq.worker.concurrency import STALLED_S, Held, Slots
 from shadowq.worker.current import TARGET, TASK
 from shadowq.worker.functions import Queue
@@ -40,6 +40,10 @@ GIVE_BACK_S = 4.0
 """How long a worker that stops waits for the answers to its last reports."""
 OUTAGE_BACKOFF = Backoff(0.2, 1)
 IDLE_LOOK_S = 0.01
+HELD_UP_LOOKS = 25
+"""Tasks behind a delayed FIFO head count as waiting. They are told apart by not arriving during so many looks."""
+RATE_LOOKS = round(1 / IDLE_LOOK_S)
+"""As many more for a queue with a rate limit, which holds tasks back for a second."""
 PASS_ON_S = 5
 """The delay of a task that is left to other workers. Without one, it would come right back."""
 
@@ -170,13 +174,24 @@ class Run:
             link.stop()
 
     async def _until_idle(self, queues: list[str]) -> None:
+        seen, looks = None, 0
         while not self._over.is_set():
             await asyncio.sleep(IDLE_LOOK_S)
             taken = self._taken
-            if not any(link.leases.held for link in self._links):
-                counts = [await self.client.counts(queue) for queue in queues]
-                if taken == self._taken and not any(one.waiting or one.in_flight for one in counts):
-                    return
+            if any(link.leases.held for link in self._links):
+                continue
+            counts = {queue: await self.client.counts(queue) for queue in queues}
+            asks = any(link.expects_tasks for link in self._links)
+            seen, looks = (taken, counts), looks + 1 if asks and seen == (taken, counts) else 0
+            if all([await self._is_idle(*one, looks) for one in counts.items()]) and taken == self._taken:
+                return
+
+    async def _is_idle(self, queue: str, counts: Counts, looks: int) -> bool:
+        """``looks``: how often in a row nothing has changed, although the worker asks for tasks."""
+        if not (counts.waiting and counts.delayed and queue.endswith(".fifo") and looks >= HELD_UP_LOOKS):
+            return not (counts.waiting or counts.in_flight)
+        has_rate = any(name.startswith("MaxRate") for name in await self.client.attributes(queue))
+        return not counts.in_flight and looks >= HELD_UP_LOOKS + has_rate * RATE_LOOKS
 
     async def _give_back(self, links: list[asyncio.Task[None]]) -> None:
         self._over.set()

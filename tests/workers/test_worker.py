@@ -128,6 +128,26 @@ async def test_a_fifo_group_keeps_its_order_through_retries(client: Client) -> N
     assert done == {"0": list(range(0, 20, 2)), "1": list(range(1, 20, 2))}
 
 
+@pytest.mark.parametrize("limits", [{}, {"MaxRate": 2}, {"MaxRatePerGroup": 1}])
+async def test_a_drain_leaves_the_tasks_behind_a_delayed_fifo_head(
+    shadowq: ShadowQ, client: Client, limits: Any
+) -> None:
+    app, done = Worker(), []
+
+    @app.task("q.fifo", backoff=LATER)
+    async def handle(task: Task) -> None:
+        if (task.body, task.attempt) == ("a1", 1):
+            raise KeyError
+        done.append(task.body)
+
+    await client.create_queue("q.fifo", ContentBasedDeduplication=True, **limits)
+    await client.submit_many("q.fifo", [NewTask(body, group=body[0]) for body in ("a1", "a2", "b1", "b2")])
+    async with asyncio.timeout(30):
+        assert (list(map(type, await app.drain(client))), done) == ([KeyError], ["b1", "b2"])
+        shadowq.advance(LATER.longest_s)
+        assert (await app.drain(client), done[2:]) == ([], ["a1", "a2"])
+
+
 async def test_a_deadline_interrupts_a_task(client: Client) -> None:
     app = Worker()
     app.task("q", backoff=LATER)(lambda _: asyncio.sleep(600))
