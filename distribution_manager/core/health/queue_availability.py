@@ -99,8 +99,8 @@ class Judge:
             self._alike[key] = self._judge(shard, record, owner, unlocked=unlocked)
         if self._alike[key].state in {"available", "full"} and self._is_unanswered(shard):
             return self._unanswered()
-        if self._alike[key].state == "unavailable" and self._behind is not None:
-            return self._behind
+        if self._alike[key].state == "unavailable" and (behind := self._behind or self._overtaken(shard)):
+            return behind
         is_relayed = self._alike[key].cause == "no-quorum" and self._is_relayed(shard)
         return self._by_relay(self._alike[key]) if is_relayed else self._alike[key]
 
@@ -138,10 +138,17 @@ class Judge:
             if process != me and process.process_id not in rivals and view.has_etcd == self.views[me].has_etcd
         ]
         revision, manager = max(others, default=(0, ""))
-        if revision <= self._env.directory.watched_revision:
-            return None
-        reason = f"{me.manager} has missed changes of the queues in etcd"
-        return QueueVerdict("unknown", "stale-view", reason, f"Ask {manager}.")
+        return self._stale(manager) if revision > self._env.directory.watched_revision else None
+
+    def _overtaken(self, shard: ShardKey) -> QueueVerdict | None:
+        """If a transaction of our own has read a later record than the watch has brought, and than this shard's."""
+        directory = self._env.directory
+        known = max(directory.watched_revision, directory.shards[shard][1])
+        return self._stale("another manager") if directory.shards_revision > known else None
+
+    def _stale(self, informed: str) -> QueueVerdict:
+        reason = f"{self._env.me.manager} has missed changes of the queues in etcd"
+        return QueueVerdict("unknown", "stale-view", reason, f"Ask {informed}.")
 
     def _judge(
         self, shard: ShardKey, record: ShardRecord, owner: ManagerProcess | None, *, unlocked: bool

@@ -214,6 +214,19 @@ def test_an_outage_is_judged_by_the_newest_records(
     assert world.managers["m2"].core.judge().shard(SHARD).cause == cause
 
 
+@pytest.mark.parametrize(("read", "cause"), [("00000000000000ee/0", "stale-view"), (SHARD, "no-quorum")])
+def test_a_lone_manager_knows_from_its_own_reads_that_its_watch_is_behind(world: World, read: str, cause: str) -> None:
+    reader, key = world.managers["m2"], shard_record_key(read)
+    reader.etcd.watch.interrupted = True
+    world.put(key, encode_record(world.record))
+    reader.input_now(reader.core.env.transact, Transaction([], [], [key]))
+    for node in "bc":
+        world.crash(node)
+    world.run(3_000)
+    reader.core.env.links.managers.clear()
+    assert reader.core.judge().shard(SHARD).cause == cause
+
+
 def test_revisions_from_before_a_restore_hide_no_outage(world: World) -> None:
     cut_off = world.managers["m1"].directory
     cut_off.age_ms, cut_off.shards_revision = 1, 1_000_000
