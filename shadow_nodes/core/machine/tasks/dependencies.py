@@ -18,6 +18,8 @@ from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX, Action, Phase, Status, 
 
 Batch = list[tuple[Task, TaskOptions]]
 """Tasks that have just arrived, and have dependencies or lack their keys."""
+ROOM_KEYS = -(1 << 63)
+"""Plus a task's key: the placeholder under which it waits for room in the outbox. All others are greater."""
 
 
 def link(state: State, batch: Batch) -> None:
@@ -85,8 +87,12 @@ def _is_guessed(reference: str, task: Task, other: Task | Status, options: TaskO
     return other is task or (reference != other.name and not options.unmet_unix_ms)
 
 
-def release_one(state: State) -> None:
-    """Tells one dependent that a task in ``releases`` has ended."""
+def release_one(state: State, *, has_room: bool) -> None:
+    """Tells one dependent that a task in ``releases`` has ended. ``has_room``: the outbox may take a dead letter.
+
+    A success can end a FIFO task that has an earlier failure. Without room, that task waits for a failed release of its
+    own, so that the successes behind it need not wait.
+    """
     index = state.index
     (failed, key), failure = next(index.releases.items())
     edge = index.dependents.after((key, 0))
@@ -103,7 +109,15 @@ def release_one(state: State) -> None:
         if not failed and (parents := index.parents.get(task.key)) is not None:  # no status tells that a name was met
             unmet = tuple(one for one in parents.ids if placeholder(task.group_id, one) != key)
             index.parents.put(task.key, Parents(unmet, parents.failure))
+    if not (has_room or task.waits_for) and _has_failed_before(state, task):
+        _wait_for(state, task, ROOM_KEYS + task.key)
+        index.releases.put((True, ROOM_KEYS + task.key), "")
     _go_on(state, task, failure)
+
+
+def _has_failed_before(state: State, task: Task) -> bool:
+    parents = state.index.parents.get(task.key)
+    return parents is not None and bool(parents.failure) and state.settings.rules.on_failed_dependency is not Action.RUN
 
 
 def _go_on(state: State, task: Task, failure: str) -> None:

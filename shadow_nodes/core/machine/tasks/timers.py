@@ -83,7 +83,7 @@ def after_entry(state: State, entry: Entry) -> None:
     for _ in range(2 * budget):  # a task with one dependent takes two steps
         if not _may_release(state) or (state.has_moved_enough and _next_release_fails(state)):
             break
-        dependencies.release_one(state)
+        dependencies.release_one(state, has_room=not (_outbox_is_full(state) or state.has_moved_enough))
     for _ in range(budget):
         if index.reviewed is None:
             break
@@ -108,10 +108,7 @@ def _outbox_is_full(state: State) -> bool:
 
 
 def _may_release(state: State) -> bool:
-    """Failures add to the outbox, so they come last and wait for room.
-
-    In a FIFO queue a success can end a task that has an earlier failure. That does not wait, or others would too.
-    """
+    """Failures add to the outbox, so they come last and wait for room."""
     return state.index.releases.count > 0 and not (_outbox_is_full(state) and _next_release_fails(state))
 
 

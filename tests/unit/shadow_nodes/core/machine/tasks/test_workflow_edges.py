@@ -107,6 +107,29 @@ def test_a_fifo_workflow_that_was_sent_in_one_batch_is_resumed() -> None:
     assert bodies(shard.do(Receive(1))) == ["child"]
 
 
+def test_a_deferred_failure_waits_for_room_in_the_outbox_and_holds_up_no_success() -> None:
+    shard = upgraded(fifo=True)
+    shard.do(in_group(named("bad"), named("good"), named("free", "good")))
+    shard.do(in_group(named("first", "bad", "good"), named("second", "bad", "good")))
+    shard.do(in_group(named("last", "good")))
+    fail_next(shard)
+    good = handles(shard.do(Receive(1)))
+    for number in range(OUTBOX_FULL_MESSAGES - 1):
+        shard.do(in_group(named(f"doomed-{number}", "missing")))
+    shard.do(Delete(good))
+    shard.do(Tick())
+    assert shard.machine.summary(shard.now).outbox == OUTBOX_FULL_MESSAGES
+    assert bodies(shard.do(Receive(1))) == ["free"]
+    (last,) = shard.do(Describe([("last", "group")])).found
+    assert last is not None
+    assert last.reason == "earlier messages of its group"
+    shard.do(Settle(shard.machine.outbox(0, OUTBOX_FULL_MESSAGES)[-1].number))
+    assert [one.content.body for one in shard.machine.outbox(0, 10)] == ["first", "second"]
+    (status,) = shard.do(Describe([("first", "group")])).found
+    assert status is not None
+    assert status.reason == "dependency bad: dead-lettered"
+
+
 def test_each_end_of_a_task_has_an_event_with_its_own_id() -> None:
     shard = upgraded()
     shard.do(Submit([named("task", reply_to="events")]))
