@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 import threading
 from collections.abc import Coroutine
 from typing import Any, Self, TypeVar
@@ -27,7 +26,6 @@ class ShadowQ:
 
     def __init__(self, settings: Settings | None = None) -> None:
         """Raises ConfigError."""
-        logging.getLogger("asyncio").addFilter(_is_no_late_event)
         self._failure: BaseException | None = None
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name="shadowq", daemon=True)
@@ -108,9 +106,3 @@ class ShadowQ:
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
         self._loop.close()
-
-
-def _is_no_late_event(record: logging.LogRecord) -> bool:
-    """A cancelled gRPC call may end after the loop of its test. Any other loop then gets the event, and logs that."""
-    error = record.exc_info and record.exc_info[1]
-    return not ("PollerCompletionQueue" in str(record.msg) and str(error) == "Event loop is closed")

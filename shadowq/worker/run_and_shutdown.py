@@ -41,7 +41,7 @@ GIVE_BACK_S = 4.0
 OUTAGE_BACKOFF = Backoff(0.2, 1)
 IDLE_LOOK_S = 0.01
 HELD_UP_LOOKS = 25
-"""Tasks behind a delayed FIFO head count as waiting. They are told apart by not arriving during so many looks."""
+"""Tasks in a paused queue, or behind a delayed FIFO head, count as waiting. They do not arrive in so many looks."""
 RATE_LOOKS = round(1 / IDLE_LOOK_S)
 """As many more for a queue with a rate limit, which holds tasks back for a second."""
 PASS_ON_S = 5
@@ -188,10 +188,12 @@ class Run:
 
     async def _is_idle(self, queue: str, counts: Counts, looks: int) -> bool:
         """``looks``: how often in a row nothing has changed, although the worker asks for tasks."""
-        if not (counts.waiting and counts.delayed and queue.endswith(".fifo") and looks >= HELD_UP_LOOKS):
+        if counts.in_flight or not counts.waiting or looks < HELD_UP_LOOKS:
             return not (counts.waiting or counts.in_flight)
-        has_rate = any(name.startswith("MaxRate") for name in await self.client.attributes(queue))
-        return not counts.in_flight and looks >= HELD_UP_LOOKS + has_rate * RATE_LOOKS
+        attributes = await self.client.attributes(queue)
+        has_rate = any(name.startswith("MaxRate") for name in attributes)
+        has_delayed_head = counts.delayed > 0 and queue.endswith(".fifo")
+        return "Paused" in attributes or (has_delayed_head and looks >= HELD_UP_LOOKS + has_rate * RATE_LOOKS)
 
     async def _give_back(self, links: list[asyncio.Task[None]]) -> None:
         self._over.set()

@@ -57,6 +57,15 @@ async def test_an_operator_s_limits_and_pause_outlive_restarts_and_deploys(decla
         assert await after(release("fourth", None), force=True) == [None, None, "true"]
 
 
+async def test_a_drain_leaves_a_paused_queue_and_spends_no_attempt() -> None:
+    job = added.submit()
+    BlockingClient().set_attributes("q", Paused=True)
+    assert (await new.drain(), job.status().state) == ([], "waiting")
+    BlockingClient().set_attributes("q", Paused=False)
+    await new.drain()
+    assert (job.result(), job.status().attempts) == (2, 1)
+
+
 async def test_the_first_worker_keeps_a_limit_that_its_code_does_not_mention() -> None:
     queue = Worker().queue("q")
     queue.task("first")(lambda: None).submit()
