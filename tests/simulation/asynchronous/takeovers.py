@@ -15,7 +15,7 @@ from distribution_manager.core.cluster.records import ReplicaId
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.failover.decision import Failure
 from distribution_manager.core.queue_config.shard_layout import is_asynchronous
-from distribution_manager.core.shard.change_reasons import HANDOFF
+from distribution_manager.core.shard.change_reasons import HANDOFF, NO_ETCD
 from shadowq.protocol.node_messages import Echo, Pong
 from tests.cluster.loop import MS, SECOND
 from tests.cluster.manager import Manager
@@ -76,6 +76,8 @@ class PatientTakeovers:
         owner = world.managers.get(world.owners.newest_of(shard))
         if owner is None or not owner.alive or (leader := owner.core.ownership.leader(shard)) is None:
             return
+        if cause == NO_ETCD and leader.summary is not None and leader.summary.closed and not leader.is_ahead:
+            return  # it takes no sends, and could not open without etcd: see sharding/autoscaler.py
         world.coverage.reach("an asynchronous queue is taken from a running owner")
         sets = leader.replication.voters.sets  # while the set changes, a commit needs a quorum of both
         if cause == Failure.SLOW or all(self._had_quorum(shard, owner.name, one) for one in sets):
