@@ -56,13 +56,17 @@ class Browse(Value, frozen=True):
 
 
 class Found(Value, frozen=True):
-    """``until_unix_ms``: of a message that is delayed or in flight. ``shard``: as in Cursor."""
+    """``until_unix_ms``: of a message that is delayed or in flight. ``shard``: as in Cursor.
+
+    ``consumer``: of a task in flight, if it is known. Nodes before release 0.5 do not tell it.
+    """
 
     message: Received
     phase: Phase
     until_unix_ms: int
     shard: int = 0
     failures: tuple[Failure, ...] = ()
+    consumer: str = ""
 
 
 class Browsed(Value, frozen=True):

@@ -31,7 +31,8 @@ READ_PER_PAGE_BYTES_MAX = ENTRY_BYTES_MAX
 def browse(state: State, asked: Browse, now_ms: int) -> Browsed:
     wanted, key, end_key = asked.filter, asked.cursor.key, asked.cursor.end_key or state.table.next_key
     positions = [asked.cursor.passed, asked.cursor.rest]
-    coming = list(islice(_after(state, asked.cursor, end_key), EXAMINED_PER_PAGE_MAX))
+    ahead = min(asked.messages_max + 1, EXAMINED_PER_PAGE_MAX) if wanted == Filter() else EXAMINED_PER_PAGE_MAX
+    coming = list(islice(_after(state, asked.cursor, end_key, ahead), ahead))
     fitting = {one.key: one for one, _ in coming if one.key < end_key and _fits(state, one, wanted, now_ms)}
     reads = asked.contents or wanted.body or wanted.attributes
     contents = state.table.contents(list(fitting.values()))
@@ -53,17 +54,20 @@ def browse(state: State, asked: Browse, now_ms: int) -> Browsed:
                 shown = received(state, message, content if asked.contents else blank)
                 failed = failures.of(state, message) if asked.contents and isinstance(message, Task) else ()
                 read_bytes += len(shown.progress) + failures_bytes(failed)
-                found.append(Found(shown, phase, until_ms and until_ms + state.unix_offset_ms, failures=failed))
+                until_unix_ms, consumer = until_ms and until_ms + state.unix_offset_ms, _consumer(message, now_ms)
+                found.append(Found(shown, phase, until_unix_ms, failures=failed, consumer=consumer))
     if state.task_mode:
         state.index.pages.release()
-    ended = examined == len(coming) < EXAMINED_PER_PAGE_MAX
+    ended = examined == len(coming) < ahead
     return Browsed(found, examined, None if ended else Cursor(key, end_key, positions[0], positions[1]))
 
 
-def _after(state: State, cursor: Cursor, end_key: int) -> Iterator[tuple[Message, tuple[int, int] | None]]:
-    """Each message, and for those of the tail (which list, position)."""
+def _after(state: State, cursor: Cursor, end_key: int, count: int) -> Iterator[tuple[Message, tuple[int, int] | None]]:
+    """The next ``count`` messages at least, and for those of the tail (which list, position)."""
     messages = state.table.messages
-    window = nsmallest(EXAMINED_PER_PAGE_MAX, [key for key in messages if cursor.key < key < end_key])
+    window = list(range(cursor.key + 1, min(cursor.key + 1 + count, end_key)))
+    if not all(key in messages for key in window):  # a FIFO queue's window is too large to search for every page
+        window = nsmallest(count, [key for key in messages if cursor.key < key < end_key])
     return merge(
         ((messages[key], None) for key in window),
         _tasks_between(state, cursor.key, end_key),
@@ -89,6 +93,12 @@ def _fits(state: State, message: Message, wanted: Filter, now_ms: int) -> bool:
         and (not wanted.phases or _phase(message, now_ms)[0] in wanted.phases)
         and (not wanted.message_id or wanted.message_id == message_id(message.session, message.counter, message.index))
     )
+
+
+def _consumer(message: Message, now_ms: int) -> str:
+    if not isinstance(message, Task) or message.is_withheld(now_ms):
+        return ""
+    return message.consumer if _phase(message, now_ms)[0] is Phase.IN_FLIGHT else ""
 
 
 def _phase(message: Message, now_ms: int) -> tuple[Phase, int]:
