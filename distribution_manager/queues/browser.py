@@ -4,6 +4,8 @@ Model: long work is a series of *steps*. Each takes a cursor, works for about ST
 Managers remember nothing in between. So any manager can do the next step, and to pause is to ask for none.
 The cursor goes through the shards one after the other. The first step of an act changes nothing: it notes in the
 cursor where each shard ends. So no repeated or late step reaches a message that has arrived since.
+Causes are worked out here, from the contents of all messages. Such a *scan* goes by small pages, and rests after each.
+An act with a rate waits after each page until that has had its time, so the rate holds whoever does the next step.
 Invariant: a step may be repeated. Each message is acted on once all the same: a copy by its key, which the target
 remembers for the job; a release likewise; the other acts by their nature (machine/tasks/operator_repairs.py).
 """
@@ -14,6 +16,7 @@ import asyncio
 import contextlib
 import time
 from collections import defaultdict
+from collections.abc import Callable
 from http import HTTPStatus
 from typing import Literal
 
@@ -24,6 +27,7 @@ from distribution_manager.access.principals import INTERNAL
 from distribution_manager.core.cluster.records import QueueMetadata, number_of
 from distribution_manager.core.limits import MESSAGES_PER_ACCEPT_MAX, OUTBOX_PAUSE_MS
 from distribution_manager.driver import ManagerDriver
+from distribution_manager.queues.causes import cause_of
 from distribution_manager.queues.errors import InvalidMessageError, OperationRefusedError, QueueUnavailableError
 from distribution_manager.queues.option_validation import NEEDS_UPGRADE
 from distribution_manager.queues.results import RefusalReason
@@ -43,19 +47,34 @@ NODE_SECONDS_MAX = 3.0
 """A node that has not answered after this time is skipped."""
 PAGE_BYTES_MAX = 4 * MIB
 """About."""
+SCAN_STEP_SECONDS = STEP_SECONDS / 2
+SCAN_PAGE_MESSAGES = 100
+"""Node and manager each work on a page without a break. The node also bounds its bytes."""
+SCAN_REST_SECONDS_MAX = 0.05
+"""A scan rests for as long as the page took. Beyond this time, that was the way to a distant replica."""
+PACED_PAGES_PER_SECOND = 10
 
 Verb = Literal["copy", "delete", "move", "redrive", "release"]
 _ACTS = {"delete": Act.DELETE, "move": Act.MOVE, "redrive": Act.MOVE, "release": Act.RELEASE}
 
 
+class Wanted(msgspec.Struct, frozen=True):
+    """``filter``: what nodes check. ``cause``, ``by``: as in causes.py; "" for any cause."""
+
+    filter: Filter
+    cause: str = ""
+    by: str = ""
+
+
 class Job(msgspec.Struct, frozen=True):
-    """``id``: random, and the same in all steps. ``target``: for copy and move."""
+    """``id``: random, and the same in all steps. ``target``: for copy and move. ``rate``: per second; 0: any."""
 
     id: str
     verb: Verb
-    filter: Filter
+    wanted: Wanted
     target: QueueMetadata | None = None
     dry_run: bool = False
+    rate: int = 0
 
 
 class Step(msgspec.Struct):
@@ -84,20 +103,34 @@ class MessageBrowser:
         self._peers = peers
 
     async def page(
-        self, queue: QueueMetadata, wanted: Filter, cursor: Cursor, messages_max: int, *, contents: bool
+        self, queue: QueueMetadata, wanted: Wanted, cursor: Cursor, messages_max: int, *, contents: bool
     ) -> tuple[list[Found], Step]:
         """The next matches. They include whatever was acknowledged before the first page was asked for."""
         seqs, step = await self._begin(queue, cursor)
         found: list[Found] = []
         until_s, size_bytes = time.monotonic() + STEP_SECONDS, 0
         while step.cursor and len(found) < messages_max and size_bytes < PAGE_BYTES_MAX and time.monotonic() < until_s:
-            asked = Browse(seqs[step.cursor.shard], step.cursor, wanted, messages_max - len(found), contents)
-            page = await self._ask(queue, asked)
+            asked = Browse(seqs[step.cursor.shard], step.cursor, wanted.filter, messages_max - len(found), contents)
+            page = await self._matches(queue, asked, wanted)
             found += page.found
             size_bytes += sum(len(one.message.content.body) + len(one.message.content.attributes) for one in page.found)
             size_bytes += sum(failures_bytes(one.failures) for one in page.found)
             step.cursor, step.examined = _next(step.cursor, page, seqs), step.examined + page.examined
         return found, step
+
+    async def scan(
+        self, queue: QueueMetadata, cursor: Cursor, take: Callable[[list[Found]], bool], *, contents: bool
+    ) -> Step:
+        """Gives ``take`` the next messages, page by page. The step ends early if that returns False."""
+        seqs, step = await self._begin(queue, cursor)
+        until_s, has_room = time.monotonic() + SCAN_STEP_SECONDS, True
+        while step.cursor and has_room and (began_s := time.monotonic()) < until_s:
+            asked = Browse(seqs[step.cursor.shard], step.cursor, Filter(), SCAN_PAGE_MESSAGES, contents)
+            page = await self._ask(queue, asked)
+            has_room = take(page.found)
+            step.cursor, step.examined = _next(step.cursor, page, seqs), step.examined + page.examined
+            await _rest(began_s)
+        return step
 
     async def act(self, queue: QueueMetadata, job: Job, cursor: Cursor) -> Step:
         seqs, step = await self._begin(queue, cursor)
@@ -105,15 +138,18 @@ class MessageBrowser:
             return replace(step, cursor=Cursor(ends=await self._ends(queue, seqs)))
         until_s = time.monotonic() + STEP_SECONDS
         copies = job.verb == "copy" and not job.dry_run
-        while step.cursor and time.monotonic() < until_s:
-            number = step.cursor.shard
+        messages_max = MESSAGES_PER_ACCEPT_MAX if copies else EXPIRE_PER_ENTRY_MAX
+        if rate := 0 if job.dry_run else job.rate:
+            messages_max = min(messages_max, max(1, rate // PACED_PAGES_PER_SECOND))
+        while step.cursor and (began_s := time.monotonic()) < until_s and not 0 < rate * STEP_SECONDS <= step.done:
+            number, done_before = step.cursor.shard, step.done
             try:
                 if not (step.cursor.end_key or job.dry_run):  # among tasks, pages are exact and keys rise
                     await self._queues.execute(queue, queue.shard(number), Repair(Act.DELETE, []), INTERNAL)
                     seqs[number] = (await self._queues.summarize(queue, queue.shard(number))).seq
                     step.cursor = replace(step.cursor, end_key=cursor.ends[number])
-                messages_max = MESSAGES_PER_ACCEPT_MAX if copies else EXPIRE_PER_ENTRY_MAX
-                page = await self._ask(queue, Browse(seqs[number], step.cursor, job.filter, messages_max, copies))
+                asked = Browse(seqs[number], step.cursor, job.wanted.filter, messages_max, copies)
+                page = await self._matches(queue, asked, job.wanted)
                 await self._act_on(queue, job, page.found, step)
             except OperationRefusedError as refused:
                 step.waiting = refused.reason.value
@@ -121,7 +157,23 @@ class MessageBrowser:
             else:
                 step.cursor, step.waiting = _next(step.cursor, page, seqs), ""
                 step.examined += page.examined
+            if rate and step.cursor:
+                await asyncio.sleep(began_s + (step.done - done_before) / rate - time.monotonic())
         return step
+
+    async def _matches(self, queue: QueueMetadata, asked: Browse, wanted: Wanted) -> Browsed:
+        """Only a node can say where a page ends. So a page with too many matches is asked for again, shorter."""
+        if not wanted.cause:
+            return await self._ask(queue, asked)
+        length = SCAN_PAGE_MESSAGES
+        while True:
+            began_s = time.monotonic()
+            page = await self._ask(queue, replace(asked, messages_max=length, contents=True))
+            places = [place for place, one in enumerate(page.found) if cause_of(one, wanted.by).id == wanted.cause]
+            await _rest(began_s)
+            if len(places) <= asked.messages_max:
+                return replace(page, found=[page.found[place] for place in places])
+            length = places[asked.messages_max]
 
     async def _ends(self, queue: QueueMetadata, seqs: dict[int, int]) -> tuple[int, ...]:
         pages = await together(
@@ -198,6 +250,10 @@ class MessageBrowser:
                     page = decode_browsed(answer)
                     return replace(page, found=[replace(one, shard=asked.cursor.shard) for one in page.found])
         raise QueueUnavailableError(f"no replica of queue {queue.name} is reachable and up to date: see shadowq status")
+
+
+async def _rest(began_s: float) -> None:
+    await asyncio.sleep(min(time.monotonic() - began_s, SCAN_REST_SECONDS_MAX))
 
 
 def _next(cursor: Cursor, page: Browsed, shards: dict[int, int]) -> Cursor | None:

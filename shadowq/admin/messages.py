@@ -4,9 +4,11 @@ from typing import Annotated, Final, Literal, NotRequired, Required, TypedDict
 
 import msgspec
 
+from shadowq.admin.causes import AttributeName
 from shadowq.protocol.browsing import Number
 
 PAGE_MESSAGES_MAX: Final = 1_000
+RATE_MAX: Final = 1_000_000
 
 
 class MessageFilter(TypedDict, total=False):
@@ -20,14 +22,18 @@ class MessageFilter(TypedDict, total=False):
     until_ms: Annotated[int, msgspec.Meta(ge=1, le=1 << 62)]
     body: str
     attributes: str
+    cause: Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{16}$")]
+    by: AttributeName
     bodies: Literal["0", "1"]
 
 
 class MessagesQuery(MessageFilter, total=False):
-    """The filters ``body`` and ``attributes`` (JSON: a list of values for each name) need ``bodies=1``.
+    """The filters ``body``, ``attributes`` (JSON: a list of values for each name) and ``cause`` need ``bodies=1``.
+
+    ``cause``: the id of a group of ``/admin/messages/causes``, with the same ``by`` as there.
 
     ``cursor``: from the previous answer. A POST needs ``job``, a random string that makes it idempotent. ``to``: the
-    target of a copy or move.
+    target of a copy or move. ``rate``: an act takes at most so many messages per second.
     """
 
     queue: Required[str]
@@ -36,6 +42,7 @@ class MessagesQuery(MessageFilter, total=False):
     act: Literal["copy", "delete", "move", "redrive", "release"]
     job: Annotated[str, msgspec.Meta(max_length=64)]
     to: str
+    rate: Annotated[int, msgspec.Meta(ge=1, le=RATE_MAX)]
     dry_run: bool
 
 
@@ -53,7 +60,11 @@ class AttributeValue(TypedDict):
 
 
 class MessageRow(TypedDict):
-    """The optional fields come with ``bodies=1``. ``source``: the queue whose dead letter it is."""
+    """The optional fields come with ``bodies=1``. ``source``: the queue whose dead letter it is.
+
+    ``worker``: who has it in flight, if its queue keeps statuses. ``error``: the last one that was reported, or else
+    the reason.
+    """
 
     id: str
     number: int
@@ -64,6 +75,9 @@ class MessageRow(TypedDict):
     receives: int
     group: str | None
     source: str | None
+    worker: str | None
+    function: NotRequired[str | None]
+    error: NotRequired[str | None]
     body: NotRequired[str]
     attributes: NotRequired[dict[str, AttributeValue]]
     progress: NotRequired[str | None]

@@ -1,12 +1,12 @@
 """``/admin/messages``: GET gives a page of messages, POST does one step of an act, POST to ``send`` sends one.
 
+GET of ``causes`` does one step of grouping them.
 docs/messages.md has the parameters. Without ``bodies=1``, which needs its own role, nothing tells what a message says:
 neither an answer, nor whether a filter matches.
 """
 
 from __future__ import annotations
 
-import contextlib
 from base64 import b64decode, b64encode
 
 import msgspec
@@ -14,9 +14,11 @@ import msgspec
 from distribution_manager.access.access_control import AccessDeniedError
 from distribution_manager.access.principals import INTERNAL
 from distribution_manager.admin.handlers import AdminContext, Handlers
+from distribution_manager.admin.queues.cause_groups import CauseGroups
 from distribution_manager.admin.route_dispatch import Call, Errors, handles
 from distribution_manager.core.queue_config.task_attributes import KEEP_ORIGINALS
-from distribution_manager.queues.browser import Job, MessageBrowser, Step
+from distribution_manager.queues.browser import Job, MessageBrowser, Step, Wanted
+from distribution_manager.queues.causes import cause_of
 from distribution_manager.queues.errors import InvalidMessageError, NoSuchQueueError, OperationRefusedError
 from distribution_manager.queues.message_validation import (
     Attribute,
@@ -25,11 +27,11 @@ from distribution_manager.queues.message_validation import (
     unpack_attributes,
 )
 from shadowq.admin import routes
+from shadowq.admin.causes import CausesQuery, CausesStep
 from shadowq.admin.messages import (
     PAGE_MESSAGES_MAX,
     ActStep,
     AttributeValue,
-    FailureRow,
     MessageRow,
     MessagesPage,
     MessagesQuery,
@@ -37,10 +39,9 @@ from shadowq.admin.messages import (
 )
 from shadowq.protocol.browsing import Cursor, Filter, Found
 from shadowq.protocol.commands import Content
-from shadowq.protocol.damage import is_lost
 from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.ids import derived_id, message_id
-from shadowq.protocol.tasks import FAILURE_ATTRIBUTE, Phase
+from shadowq.protocol.tasks import Phase
 from shadowq.telemetry.logs import time_text
 
 PAGE_MESSAGES_DEFAULT = PAGE_MESSAGES_MAX // 10
@@ -61,9 +62,19 @@ class MessagesApi(Handlers):
         query = call.query
         queue, bodies = await self._queues.existing_queue(query["queue"]), query.get("bodies") == "1"
         limit = query.get("limit", PAGE_MESSAGES_DEFAULT)
-        found, step = await self._browser.page(queue, _filter(query), _start(query), limit, contents=bodies)
+        found, step = await self._browser.page(queue, _wanted(query), _start(query), limit, contents=bodies)
         messages = [shown_message(one, bodies=bodies) for one in found]
         return {"messages": messages, "examined": step.examined, "held": step.held, "cursor": _cursor_text(step)}
+
+    @handles(routes.CAUSES, _ERRORS)
+    async def _causes(self, call: Call[CausesQuery]) -> CausesStep:
+        query = call.query
+        queue, bodies = await self._queues.existing_queue(query["queue"]), query.get("bodies") == "1"
+        if "by" in query and not bodies:
+            raise InvalidMessageError("grouping by an attribute needs bodies=1")
+        causes = CauseGroups(query.get("by", ""), bodies=bodies)
+        step = await self._browser.scan(queue, _start(query), causes.add, contents=bodies)
+        return {"groups": causes.groups(), "examined": step.examined, "held": step.held, "cursor": _cursor_text(step)}
 
     @handles(routes.ACT_ON_MESSAGES, _ERRORS)
     async def _act(self, call: Call[MessagesQuery]) -> ActStep:
@@ -76,7 +87,7 @@ class MessagesApi(Handlers):
             raise InvalidMessageError(f"the target must be another {'FIFO' if queue.fifo else 'standard'} queue")
         if target is not None and target.attributes.get(KEEP_ORIGINALS) == "false":
             raise InvalidMessageError(f"{target.name} is a topic, and would not pass them on: name a subscriber")
-        job = Job(query["job"], query["act"], _filter(query), target, query.get("dry_run", False))
+        job = Job(query["job"], query["act"], _wanted(query), target, query.get("dry_run", False), query.get("rate", 0))
         step = await self._browser.act(queue, job, _start(query))
         return {
             "cursor": _cursor_text(step),
@@ -110,21 +121,26 @@ class MessagesApi(Handlers):
         return {"id": message_id(*identity)}
 
 
-def _filter(query: MessagesQuery) -> Filter:
+def _wanted(query: MessagesQuery) -> Wanted:
     body, attributes = (
         query.get("body", ""),
         msgspec.json.decode(query.get("attributes", "{}"), type=dict[str, list[str]]),
     )
     if (body or attributes) and query.get("bodies") != "1":
         raise InvalidMessageError("a filter by body or attributes needs bodies=1")
+    if "cause" in query and query.get("bodies") != "1":
+        raise InvalidMessageError("a filter by cause needs bodies=1")
+    if "by" in query and "cause" not in query:
+        raise InvalidMessageError("by is no filter: give it together with the cause of a group")
     phases: tuple[Phase, ...] = (STATES[query["state"]],) if "state" in query else ()
     if query.get("act") == "release" and not phases:
         phases = (Phase.DELAYED, Phase.BLOCKED, Phase.IN_FLIGHT)
     names = query.get("id", ""), query.get("group", ""), query.get("source", "")
-    return Filter(*names, phases, query.get("since_ms", 0), query.get("until_ms", 0), body, attributes)
+    for_nodes = Filter(*names, phases, query.get("since_ms", 0), query.get("until_ms", 0), body, attributes)
+    return Wanted(for_nodes, query.get("cause", ""), query.get("by", ""))
 
 
-def _start(query: MessagesQuery) -> Cursor:
+def _start(query: MessagesQuery | CausesQuery) -> Cursor:
     place, _, ends = query.get("cursor", "0").partition("-")
     return msgspec.convert([*place.split("."), ends.split(".")] if ends else place.split("."), Cursor, strict=False)
 
@@ -134,13 +150,6 @@ def _cursor_text(step: Step) -> str | None:
         return None
     *place, ends = msgspec.structs.astuple(step.cursor)
     return "-".join(".".join(map(str, numbers)) for numbers in (place, ends) if numbers)
-
-
-class _Story(msgspec.Struct):
-    """What FAILURE_ATTRIBUTE holds."""
-
-    reason: str = ""
-    failures: list[FailureRow] = []
 
 
 def _attribute(name: str, given: str | AttributeValue) -> Attribute:
@@ -167,21 +176,17 @@ def shown_message(found: Found, *, bodies: bool) -> MessageRow:
         "receives": message.receive_count,
         "group": content.group_id or None,
         "source": message.source or None,
+        "worker": found.consumer or None,
     }
     if not bodies:
         return shown
-    attributes = {name: (kind, value) for name, kind, value in unpack_attributes(content.attributes)}
-    story = _Story("lost: it is damaged on every replica" if is_lost(content) else "")
-    if message.source and FAILURE_ATTRIBUTE in attributes:
-        with contextlib.suppress(msgspec.MsgspecError, RecursionError, UnicodeError):  # a sender may have written it
-            story = msgspec.json.decode(attributes[FAILURE_ATTRIBUTE][1], type=_Story)
-    failures = [
-        *story.failures,
-        *(FailureRow(attempt=one.attempt, error=one.error, traceback=one.traceback) for one in found.failures),
-    ]
-    shown |= {
+    cause = cause_of(found)
+    return shown | {
+        "function": cause.function or None,
+        "error": cause.error or None,
         "body": content.body,
-        "attributes": {name: _shown_attribute(*one) for name, one in attributes.items()},
+        "attributes": {name: _shown_attribute(kind, one) for name, kind, one in unpack_attributes(content.attributes)},
         "progress": message.progress or None,
+        "reason": cause.story.reason or None,
+        "failures": cause.story.failures or None,
     }
-    return shown | {"reason": story.reason or None, "failures": failures or None}

@@ -1,0 +1,83 @@
+"""Counts the messages of one step by their cause.
+
+Invariant: every message is in a group. A step that has met many groups ends early, and leaves none out.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from distribution_manager.queues.causes import Cause, cause_of, shortened
+from shadowq.admin.causes import CauseGroup, Sample
+from shadowq.protocol.browsing import Found
+from shadowq.protocol.ids import message_id
+from shadowq.telemetry.logs import time_text
+from shadowq.v1 import TRACEBACK_BYTES_MAX
+
+GROUPS_PER_STEP_MAX: Final = 200
+"""A step finishes the page on which it gets to so many: see SCAN_PAGE_MESSAGES."""
+SAMPLE_BODY_CHARACTERS_MAX: Final = 2_000
+
+
+class _Tally(msgspec.Struct):
+    group: CauseGroup
+    first_unix_ms: int
+    last_unix_ms: int
+
+
+class CauseGroups:
+    """``bodies`` False: it groups by source only, and looks at no content."""
+
+    def __init__(self, by: str, *, bodies: bool) -> None:
+        self._by = by
+        self._bodies = bodies
+        self._tallies: dict[str, _Tally] = {}
+
+    def add(self, page: list[Found]) -> bool:
+        """Returns whether there is room for another page."""
+        for found in page:
+            message, cause = found.message, cause_of(found, self._by) if self._bodies else None
+            unix_ms = message.first_received_ms if message.receive_count else message.sent_ms
+            key = cause.id if cause else message.source
+            if (tally := self._tallies.get(key)) is None:
+                tally = self._tallies[key] = _Tally(_empty_group(found, cause), unix_ms, unix_ms)
+            tally.group["count"] += 1
+            tally.first_unix_ms, tally.last_unix_ms = (
+                min(tally.first_unix_ms, unix_ms),
+                max(tally.last_unix_ms, unix_ms),
+            )
+            if cause and cause.error and cause.error != tally.group["error"]:
+                tally.group["error"] = cause.pattern
+        return len(self._tallies) < GROUPS_PER_STEP_MAX
+
+    def groups(self) -> list[CauseGroup]:
+        return [
+            {**one.group, "first": time_text(one.first_unix_ms / 1000), "last": time_text(one.last_unix_ms / 1000)}
+            for one in self._tallies.values()
+        ]
+
+
+def _empty_group(found: Found, cause: Cause | None) -> CauseGroup:
+    return {
+        "id": cause.id if cause else None,
+        "source": found.message.source or None,
+        "function": cause.function or None if cause else None,
+        "error": cause.error or None if cause else None,
+        "pattern": cause.pattern or None if cause else None,
+        "value": cause.value if cause else None,
+        "count": 0,
+        "first": "",
+        "last": "",
+        "sample": _sample(found, cause) if cause else None,
+    }
+
+
+def _sample(found: Found, cause: Cause) -> Sample:
+    return {
+        "id": message_id(*found.message.message_id),
+        "error": cause.error or None,
+        "traceback": shortened(cause.traceback, TRACEBACK_BYTES_MAX) or None,
+        "body": shortened(found.message.content.body, SAMPLE_BODY_CHARACTERS_MAX),
+    }

@@ -1,0 +1,25 @@
+"""Operators see the names of the tasks that Celery and Django have sent."""
+
+from __future__ import annotations
+
+from distribution_manager.queues.causes import cause_of
+from shadowq_dev.testing import ShadowQ
+from tests.contrib.test_celery import client
+from tests.contrib.test_django import options, tasks
+from tests.unit.distribution_manager.queues.test_causes import dead
+
+
+def names(dev: ShadowQ, queue: str) -> list[str]:
+    return [cause_of(dead(body=message["Body"])).function for message in dev.messages(queue)]
+
+
+def test_celery(dev: ShadowQ, url: str) -> None:
+    with client(url) as app:
+        app.send_task("shop.charge", [float("nan")], {"task": "other"})
+    assert names(dev, "celery") == ["shop.charge"]
+
+
+def test_django(dev: ShadowQ, url: str) -> None:
+    with options(URL=url):
+        tasks.add.enqueue({"path": "other"}, float("nan"))
+    assert names(dev, "default") == ["tests.contrib.apps.django_app.add"]
