@@ -22,6 +22,7 @@ from shadowq.telemetry.logs import printable
 from shadowq.text.terminal import notify, say
 from shadowq.text.text_files import FILE_BYTES_MAX, TextFileError, decode, within_limit
 from shadowq_tools.cli.arguments import add_local_command, positive_number, print_result, time_ms
+from shadowq_tools.cli.causes import as_options, run_causes
 from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
 from shadowq_tools.cli.operation_log import all_logs, operation_line
 from shadowq_tools.cli.progress import ProgressBar
@@ -56,6 +57,11 @@ def add_commands(commands: Any) -> None:
     for command in (listing, show):
         command.add_argument("--bodies", action="store_true", help="print bodies and attributes too")
     _with_filters(_command(verbs, "export", run_export, "print all messages that match, one line of JSON each"))
+    causes = _command(verbs, "causes", run_causes, "group the messages by source, function and error")
+    causes.add_argument("--by", metavar="ATTRIBUTE", help="also group by the value of this message attribute")
+    causes.add_argument(
+        "--limit", type=positive_number, default=20, metavar="N", help="groups to print without --json (default: 20)"
+    )
 
     send = _command(verbs, "send", run_send, "send a message")
     send.add_argument("body", metavar="BODY", help="the message body; - reads it from standard input")
@@ -72,6 +78,7 @@ def add_commands(commands: Any) -> None:
                 "--to", required=True, metavar="TARGET", help="an existing queue of the same type (standard or FIFO)"
             )
         act.add_argument("--all", action="store_true", help="required if there is no filter")
+        act.add_argument("--rate", type=positive_number, metavar="N", help="maximum number of messages per second")
         act.add_argument("--dry-run", action="store_true", help="only count the messages")
         act.add_argument("--resume", metavar="PLACE", help="resume an interrupted run of the same command")
 
@@ -90,6 +97,8 @@ def _with_filters(command: argparse.ArgumentParser) -> argparse.ArgumentParser:
     add("--attribute", type=_pair, action="append", metavar="NAME=VALUE", help="VALUE may end with *; repeatable")
     add("--group", metavar="ID", help="its MessageGroupId")
     add("--source", metavar="QUEUE", help="it is a dead letter of this queue")
+    add("--cause", metavar="ID", help="it is in this group of shadowq messages causes")
+    add("--by", metavar="ATTRIBUTE", help="with --cause: the attribute by which the messages were grouped")
     add("--state", choices=["waiting", "delayed", "blocked", "in-flight"], help="blocked: it waits for other messages")
     add("--older-than", dest="until_ms", type=time_ms, metavar="AGE", help="such as 15m, 2h, 1d; or a time")
     add("--newer-than", dest="since_ms", type=time_ms, metavar="AGE", help="an age or a time, as for --older-than")
@@ -106,12 +115,12 @@ def _pair(text: str) -> tuple[str, str]:
 def _filters(options: argparse.Namespace) -> MessagesQuery:
     """Empty values are passed on, and refused: a shell variable that is not set must not match everything."""
     query: MessagesQuery = {"queue": options.queue}
-    for name in ("id", "body", "group", "source", "state", "since_ms", "until_ms"):
+    for name in ("id", "body", "group", "source", "cause", "by", "state", "since_ms", "until_ms"):
         if getattr(options, name) is not None:
             query[name] = getattr(options, name)
     if pairs := options.attribute:
         query["attributes"] = json.dumps({name: [text for of, text in pairs if of == name] for name, _ in pairs})
-    return query | {"bodies": "1"} if "body" in query or "attributes" in query else query
+    return query | {"bodies": "1"} if query.keys() & {"body", "attributes", "cause"} else query
 
 
 # --- looking -------------------------------------------------------------------------------------------------------
@@ -146,8 +155,9 @@ def _line(message: MessageRow) -> str:
     """Texts of clients are printed as JSON strings, so that they cannot steer the terminal."""
     parts = [message["id"], message["sent"], f"{message['state']:<9}", f"receives {message['receives']}"]
     parts += [f"{name} {message[name]}" for name in ("group", "source") if message[name]]
-    failures = message.get("failures")
-    if why := failures[-1]["error"] if failures else message.get("reason"):
+    parts += [f"{name} {json.dumps(text)}" for name in ("worker", "function") if (text := message.get(name))]
+    failures = message.get("failures")  # managers before release 0.5 give no error
+    if why := message.get("error") or (failures[-1]["error"] if failures else message.get("reason")):
         parts.append(f"failed {json.dumps(why[:BODY_CHARACTERS_SHOWN])}")
     return "  ".join([*parts, json.dumps(message["body"][:BODY_CHARACTERS_SHOWN])] if "body" in message else parts)
 
@@ -223,6 +233,8 @@ def run_act(options: argparse.Namespace) -> int:
     query |= {"act": options.verb, "job": job, "dry_run": options.dry_run}
     if options.to is not None:
         query["to"] = options.to
+    if options.rate is not None:
+        query["rate"] = options.rate
     counts, held, told = Counter[str](), 0, {""}
     with ProgressBar() as bar:
         while cursor is not None:
@@ -231,7 +243,8 @@ def run_act(options: argparse.Namespace) -> int:
             except (KeyboardInterrupt, ClusterError) as error:
                 if cursor == "0":  # the first step changes nothing
                     raise
-                again = f"Nothing is lost. To continue, rerun the command with --resume {job}:{cursor}"
+                place = {"cause": options.cause, "by": options.by, "rate": options.rate, "resume": f"{job}:{cursor}"}
+                again = f"Nothing is lost. To continue, rerun the command with {as_options(place)}"
                 raise ClusterError(f"{str(error) or 'interrupted'}. {again}") from error
             counts.update({name: step[name] for name in ("examined", "done", "in_flight", "without_source", "gone")})
             cursor, held = step["cursor"], held or step["held"]

@@ -32,7 +32,7 @@ Messages = Callable[[str], Any]
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    with LocalCluster(tmp_path_factory.mktemp("messages"), port=0) as running:
+    with LocalCluster(tmp_path_factory.mktemp("messages"), port=0, streams=True) as running:
         yield running
 
 
