@@ -1,6 +1,7 @@
 // Acts on the messages that match, and their export.
 // Model: as cli/messages.py. The page asks for one step after the other; to pause is to ask for none. A dry run comes
-// first. The tab remembers the place of an act, so that it can go on after a reload or a new sign-in.
+// first, unless the act is on a `group` of causes.js, whose `count` is known. The tab remembers the place of an act, so
+// that it can go on after a reload or a new sign-in.
 // Invariant: all steps of an act have one job id, also those that are repeated. So each message is acted on once.
 
 import { get, may, post, randomHex } from "../api.js";
@@ -45,8 +46,8 @@ export function ActButtons({ queue, filter, changed, off }) {
 }
 
 export function reopenAct(queue, changed) {
-  const { job, place } = JSON.parse(sessionStorage.getItem("act")) ?? {};
-  if (job?.queue === queue) openDialog(html`<${Act} job=${job} from=${place} changed=${changed} />`);
+  const { job, group, place } = JSON.parse(sessionStorage.getItem("act")) ?? {};
+  if (job?.queue === queue) openDialog(html`<${Act} job=${job} group=${group} from=${place} changed=${changed} />`);
 }
 
 // Calls `step(cursor)` until the queue ends, and adds up the counts. An error pauses.
@@ -75,8 +76,8 @@ async function actStep(job, cursor) {
   return job.id && answer.done ? { ...answer, cursor: null } : answer;
 }
 
-function Scope({ of }) {
-  const filters = {
+function Scope({ of, group }) {
+  const filters = group?.facts ?? {
     Id: of.id,
     "Body contains": of.body,
     Attribute: of.attributes && Object.entries(JSON.parse(of.attributes))[0].join("="),
@@ -87,19 +88,21 @@ function Scope({ of }) {
     "Sent after": of.since_ms && time(of.since_ms),
   };
   const none = !Object.values(filters).some(Boolean) && html`<strong>None: every message</strong>`;
-  return html`<${Facts} of=${{ Queue: of.queue, To: of.to, ...filters, Filter: none }} />`;
+  const rate = of.rate && `${number(Number(of.rate))} per second`;
+  return html`<${Facts} of=${{ Queue: of.queue, To: of.to, ...filters, Filter: none, Rate: rate }} />`;
 }
 
-// `last`: the button that takes the place of Pause at the end.
-function Progress({ steps: { place, paused, ended, error, toggle }, label, done, leave, last }) {
+// `last`: the button that takes the place of Pause at the end. `expected`: how many will match, if that is known.
+function Progress({ steps: { place, paused, ended, error, toggle }, label, done, leave, last, expected }) {
   const notes = Object.entries(LEFT_OUT)
     .flatMap(([name, text]) => (place[name] ? `${number(place[name])} ${text}` : []));
   if (place.waiting) notes.push(`waiting: ${place.waiting}`);
+  const share = expected ? place.done / expected : place.examined / (place.held || Infinity);
   return html`
     <div class="progress">
       <small>${label}: ${ended ? "finished" : paused ? "paused" : "running"}</small>
       <strong role="status" aria-busy=${!ended && !paused}>${counted(place.done, "message")} ${done}</strong>
-      <progress aria-label="Examined" value=${ended ? 1 : place.examined / (place.held || Infinity)} />
+      <progress aria-label=${expected ? capital(done) : "Examined"} value=${ended ? 1 : share} />
       <small>${[`${number(place.examined)} examined`, ...notes].join(" · ")}</small>
     </div>
     <${Problem} error=${error} />
@@ -128,17 +131,33 @@ function DryRun({ job, changed }) {
     <//>`;
 }
 
-function Act({ job, from, changed }) {
+export function ConfirmAct({ job, group, changed }) {
+  const start = () => openDialog(html`<${Act} job=${job} group=${group} changed=${changed} />`);
+  return html`
+    <${Dialog} title="${capital(job.act)} messages">
+      <p>${ACTS[job.act].about} Matches that have arrived since the count are included.</p>
+      <${Scope} of=${job} group=${group} />
+      <div class="row end">
+        <button onClick=${closeDialog}>Cancel</button>
+        <button class=${job.act === "delete" ? "danger" : "primary"} onClick=${start}>
+          ${capital(job.act)} ${!group.exact && "at least "}${counted(group.count, "message")}
+        </button>
+      </div>
+    <//>`;
+}
+
+export function Act({ job, group, from, changed }) {
   const steps = useSteps((cursor) => actStep(job, cursor), from);
   useLayoutEffect(() => {
-    if (!steps.ended) sessionStorage.setItem("act", JSON.stringify({ job, place: steps.place }));
+    if (!steps.ended) sessionStorage.setItem("act", JSON.stringify({ job, group, place: steps.place }));
     return () => sessionStorage.removeItem("act");
   }, [steps.place]);
   useLayoutEffect(() => changed, []);
   return html`
     <${Dialog} title="${capital(job.act)} messages">
-      <${Scope} of=${job} />
+      <${Scope} of=${job} group=${group} />
       <${Progress} steps=${steps} label=${capital(job.act)} done=${ACTS[job.act].done} leave=${!steps.ended && "Stop"}
+        expected=${group?.exact && group.count}
         last=${{ class: "primary", onClick: closeDialog, children: "Done" }} />
       ${!steps.ended && html`<small>Stopping loses nothing: the other messages stay where they are.</small>`}
     <//>`;

@@ -12,6 +12,7 @@ import {
 import { Table } from "../parts/table.js";
 import { Download, Search, html, useEffect, useState } from "../vendor/libraries.js";
 import { ActButtons, Export, reopenAct } from "./acts.js";
+import { Causes, titled } from "./causes.js";
 
 const PAGE_MESSAGES = 10;
 const PREVIEW_CHARACTERS = 200;
@@ -55,7 +56,7 @@ async function findPage(query, cursor, signal, onStep) {
   return page;
 }
 
-export function Messages({ queue, sharded, changes, changed }) {
+export function Messages({ queue, sharded, deadLetters, changes, changed }) {
   const [{ filter, cursors, searches }, setView] = useState({ filter: {}, cursors: ["0"], searches: 0 });
   const [edited, setEdited] = useState(false);
   const [page, setPage] = useState();
@@ -82,7 +83,9 @@ export function Messages({ queue, sharded, changes, changed }) {
   const found = stale
     ? `Searching… ${page ? `${number(page.examined)} of ${number(page.held)} examined` : ""}`
     : `Page ${cursors.length}: ${counted(page.messages.length, "message")}, ${order}`;
+  const shown = columns(open, sharded, page?.messages ?? []);
   return html`
+    ${deadLetters && html`<${Causes} ...${{ queue, changes, changed }} />`}
     <${Card} title="Messages" tools=${tools || html`<small>Bodies and attributes need the role read.</small>`}>
       <form class="filters" role="search" onSubmit=${search} onInput=${() => setEdited(true)}>
         ${may("read") && html`
@@ -97,21 +100,25 @@ export function Messages({ queue, sharded, changes, changed }) {
         <button><${Icon} of=${Search} />Search</button>
       </form>
       <${Problem} error=${error} />
-      <${Table} label="Messages" partial id=${(row) => `${row.shard} ${row.number}`} key=${sharded}
-        columns=${columns(open, sharded)} rows=${page?.messages}
+      <${Table} label="Messages" partial id=${(row) => `${row.shard} ${row.number}`} columns=${shown}
+        key=${shown.map((column) => column.title).join()} rows=${page?.messages}
         empty=${stale ? "Nothing so far." : filtered ? "No message matches." : "No messages."} />
       <${Pager} text=${found} previous=${cursors.length > 1 && turn(cursors.slice(0, -1))}
         next=${!stale && page.cursor && turn([...cursors, page.cursor])} />
     <//>`;
 }
 
-function columns(open, sharded) {
+function columns(open, sharded, messages) {
+  const has = (field) => messages.some((message) => message[field]);
   const id = (text, message) => html`
     <button class="link" title=${text} onClick=${() => open(message)}>${text.slice(0, 4)}…${text.slice(-6)}</button>`;
   return [
     { title: "Id", value: "id", show: id },
+    has("function") && { title: "Function", value: "function", show: titled, kind: "short name" },
     may("read") && { title: "Body", value: ({ body }) => body.slice(0, PREVIEW_CHARACTERS), kind: "body" },
+    has("error") && { title: "Error", value: "error", show: titled, kind: "error" },
     { title: "State", value: "state", show: stateBadge },
+    has("worker") && { title: "Worker", value: "worker", show: titled, kind: "short" },
     { title: "Group", value: "group" },
     sharded && { title: "Shard", value: "shard", kind: "number" },
     { title: "Receives", value: "receives", kind: "number" },
@@ -127,12 +134,15 @@ function Message({ queue, message, changed }) {
     <${Dialog} title="Message" wide>
       <${Facts} of=${{
         Id: html`<code>${message.id}</code>`,
+        Function: message.function,
         State: stateBadge(message.state),
+        Worker: message.worker,
         Until: message.until && time(message.until),
         Sent: time(message.sent),
         Receives: message.receives,
         Group: message.group,
         "Dead letter of": message.source && queueLink(message.source),
+        Error: message.error !== message.reason && message.error,
         Reason: message.reason,
         Progress: message.progress,
       }} />

@@ -66,7 +66,8 @@ export function Queue({ cluster, name }) {
       "Send latency": milliseconds(activity?.queues.find((one) => one.name === name)?.send_ms),
       ...(sharded ? { Shards: queue.shards } : { Primary: cluster.node(queue.primary).region }),
     }} />
-    <${Messages} queue=${name} sharded=${sharded} changes=${changes} changed=${changed} />
+    <${Messages} queue=${name} sharded=${sharded} changes=${changes} changed=${changed}
+      deadLetters=${settings.value?.dead_letter_source_count > 0} />
     <div class="pair">
       <${Card} title="Depth">
         <${Chart} samples=${depths}
