@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from celery import Celery
+
 from distribution_manager.queues.causes import cause_of
 from shadowq_dev.testing import ShadowQ
 from tests.contrib.test_celery import client
@@ -16,6 +18,13 @@ def names(dev: ShadowQ, queue: str) -> list[str]:
 def test_celery(dev: ShadowQ, url: str) -> None:
     with client(url) as app:
         app.send_task("shop.charge", [float("nan")], {"task": "other"})
+    assert names(dev, "celery") == ["shop.charge"]
+
+
+def test_celery_with_its_own_sqs_transport(dev: ShadowQ) -> None:
+    broker = dev.url.replace("http://", "sqs://key:secret@")
+    with Celery(broker=broker, set_as_current=False) as app, app.connection_for_write() as connection:
+        app.send_task("shop.charge", connection=connection)
     assert names(dev, "celery") == ["shop.charge"]
 
 

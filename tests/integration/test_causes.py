@@ -150,6 +150,24 @@ def test_a_rate_holds_across_steps_and_what_fails_again_stays(sqs: Any, messages
     assert messages(f"causes {dead.name}")["groups"][0].items() >= {("id", group["id"]), ("count", 3)}
 
 
+def test_an_interrupted_act_tells_its_group_and_rate(
+    sqs: Any, messages: Messages, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    _, dead = dead_letters(sqs, [letter("x", shop="acme")])
+    (group,) = messages(f"causes {dead.name} --by shop")["groups"]
+    chosen, act = f"--cause {group['id']} --by shop --rate 5", AdminClient.act_on_messages
+
+    def only_the_first_step(client: AdminClient, query: Any) -> Any:
+        if query["cursor"] != "0":
+            raise KeyboardInterrupt
+        return act(client, query)
+
+    with monkeypatch.context() as patched:
+        patched.setattr(AdminClient, "act_on_messages", only_the_first_step)
+        (again,) = re.findall(f"{chosen} --resume .*", messages(f"delete {dead.name} {chosen}"))
+    assert messages(f"delete {dead.name} {again}")["done"] == 1
+
+
 def test_the_printed_command_redrives_a_group_of_plain_messages(
     cluster: LocalCluster, sqs: Any, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -87,11 +87,6 @@ def test_an_attribute_is_compared_as_a_whole() -> None:
     assert cause_of(dead()).id != groups[0]["id"]
 
 
-def test_celery_s_own_sqs_transport_shows_its_names() -> None:
-    envelope = json.dumps({"body": "", "headers": {"task": "shop.charge"}, "properties": {}})
-    assert cause_of(dead(body=b64encode(envelope.encode()).decode())).function == "shop.charge"
-
-
 NONSENSE = {
     "cut off": '{"reason": "x',
     "other types": '{"reason": 1, "headers": {"task": []}, "properties": 1}',
