@@ -98,6 +98,11 @@ def test_typed_functions_and_their_steps(cluster: LocalCluster, messages: Messag
     assert {(one["function"], one["error"]) for one in listed} == {
         ("charge", f"KeyError: 'order-{order}'") for order in (9, 17, 18)
     }
+    for function in ("charge", "ship"):
+        assert messages(f"redrive shop-dead --cause {groups[function]['id']}")["done"] == 3
+    wait_for(lambda: len(messages("list shop")["messages"]) == 6, 60)
+    back = messages("list shop --bodies")["messages"]
+    assert [(one["function"], one["state"]) for one in back] == [("charge", "waiting")] * 3 + [("ship", "blocked")] * 3
 
 
 async def test_a_running_task_names_its_worker(cluster: LocalCluster, messages: Messages) -> None:
