@@ -9,3 +9,5 @@ from __future__ import annotations
 VERSION = "0.5.0.dev0"
 PROGRAM = f"shadowq {VERSION}"
 """What ``--version`` prints."""
+USER_AGENT = f"shadowq/{VERSION}"
+"""How the client libraries name themselves to a manager."""

@@ -105,8 +105,8 @@ class Environment:
         "__dict__", "__weakref__", "_node_clocks", "_nodes_offset_ms", "_unix_known_until_ms", "_unix_offset_ms",
         "backoff", "commit_notices", "cpu", "cpu_running", "default_shard_bytes_max", "directory", "etcd_report",
         "idleness", "kept_windows_bytes", "leaving_until_ms", "link_events", "links", "me", "now",
-        "on_commit", "on_traced", "random_bits", "refusals", "region", "reported", "saturations", "sealed",
-        "sequenced_calls", "timers", "transactions_under_way", "version", "work",
+        "on_commit", "on_dead_letters", "on_traced", "random_bits", "refusals", "region", "reported", "saturations",
+        "sealed", "sequenced_calls", "timers", "transactions_under_way", "version", "work",
     )  # fmt: skip
 
     def __init__(self, me: ManagerProcess, region: str, directory: Directory, random_bits: Callable[[], int]) -> None:
@@ -148,6 +148,8 @@ class Environment:
         """What owners have reported since the last flush."""
         self.on_commit: Callable[[int, int], None] = lambda operations, wait_ms: None
         """Called for every committed entry, for metrics: how many operations, and how long its quorum took."""
+        self.on_dead_letters: Callable[[str, int], None] = lambda queue_id, count: None
+        """Called when dead letters of a queue have arrived in their dead-letter queue."""
         self.on_traced: Callable[[ShardKey, Token, int, str], None] = lambda shard, token, seq, trace: None
         """Called when a traced operation is put into an entry."""
         self._unix_offset_ms = 0

@@ -125,6 +125,9 @@ class _Delivery:
         if verdict is Verdict.DONE and result is None:
             assert isinstance(request.command, Accept)
             causes = [] if summary is None else [(request.shard, summary.seq)]  # an owner of release 0.1 sends none
+            before, _ = self._leader.housekeeping.accepted.get(request.shard, (0, []))
+            if dead := sum(one.number > before and not (one.redriven or one.copy) for one in request.command.messages):
+                self._env.on_dead_letters(self._source.queue_id, dead)
             self._leader.housekeeping.accepted[request.shard] = request.command.messages[-1].number, causes
             self._accepted_at += causes
             self._target_done()

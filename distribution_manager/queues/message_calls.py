@@ -26,6 +26,7 @@ from distribution_manager.core.queue_config.task_attributes import STATUS_RETENT
 from distribution_manager.core.resend_detector import ResendDetector
 from distribution_manager.driver import Answer, ManagerDriver, Wait
 from distribution_manager.later import Later, OrCoroutine
+from distribution_manager.queues.consumer_registry import ConsumerRegistry
 from distribution_manager.queues.errors import (
     InvalidMessageError,
     NoSuchQueueError,
@@ -103,6 +104,7 @@ class MessageCalls(QueueFinder):
         self._cluster = driver.cluster
         self._task_checks = TaskChecks(driver, access, self.find_queue)
         self.refused_attempts = RefusedAttempts()
+        self.consumers = ConsumerRegistry(driver.directory.queues)
         self._recent_sends = ResendDetector()
         self._permissions = WaitingPermissions(driver.directory.queue)
         self._unrecorded_purges = deque[bytes](maxlen=UNRECORDED_PURGES_MAX)
@@ -679,4 +681,5 @@ def message_from(shard: ShardKey, received: Received) -> Message:
         received.progress,
         received.delivery - 1 - received.accounted,
         received.loan,
+        1 < received.delivery <= received.receive_count,
     )

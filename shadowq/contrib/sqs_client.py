@@ -37,6 +37,7 @@ from shadowq.contrib.http_messages import Response
 from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
 from shadowq.protocol.limits import OPERATION_HOLD_MS
 from shadowq.text.text_files import wrong_encoding
+from shadowq.version import USER_AGENT
 
 DEFAULT_PORT: Final = 9324
 DEFAULT_REGION: Final = "us-east-1"
@@ -143,6 +144,7 @@ class SqsClient:
             attempt.waits = bool(request.get("WaitTimeSeconds"))
             authority = self.address.authority(attempt.index)
             head = dict(next(invocation)) | _signed_headers(self.address, authority, action, body)
+            head["user-agent"] = USER_AGENT
             try:
                 answer = _decode(connections.post(attempt, head, body, timeout_s, hang_up))
             except AttemptError as error:

@@ -85,11 +85,13 @@ class BridgeApi(Handlers):
 
     @handles(routes.BRIDGE_RECEIVE, _ERRORS)
     async def _receive(self, call: Call[BridgeQuery]) -> list[transfers.Message]:
-        return await Transfers(self._queues).receive(await self._queue(call.query, for_sqs=True), call.body)
+        queue = await self._queue(call.query, for_sqs=True)
+        return await Transfers(self._queues, call.request.remote).receive(queue, call.body)
 
     @handles(routes.BRIDGE_RECEIPTS, _ERRORS)
     async def _use_receipts(self, call: Call[BridgeQuery]) -> list[str]:
-        return await Transfers(self._queues).use_receipts(await self._queue(call.query, for_sqs=True), call.body)
+        queue = await self._queue(call.query, for_sqs=True)
+        return await Transfers(self._queues, call.request.remote).use_receipts(queue, call.body)
 
     @handles(routes.BRIDGE_QUEUE, _ERRORS)
     async def _describe(self, call: Call[BridgeQuery]) -> BridgedQueue:
@@ -112,6 +114,8 @@ class BridgeApi(Handlers):
             _, _, result = await self._queues.execute(queue, shard, command, INTERNAL)
             assert isinstance(result, Exported), "an Export is answered by Exported"
             if (kept := without_lost(queue.name, result.messages, fifo=queue.fifo)) or not result.messages:
+                bridge = Transfers(self._queues, call.request.remote).consumer(queue, "Kafka bridge")
+                bridge.count(received=len(kept), deleted=len(kept))
                 return Exported(kept)
             command = Export(result.messages[-1].number, fetch.max_messages)
 

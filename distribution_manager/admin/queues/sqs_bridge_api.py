@@ -15,7 +15,9 @@ from typing import Final
 from distribution_manager.access.principals import INTERNAL
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.queue_config.task_options import DEPENDENCIES_MAX, PROGRESS
+from distribution_manager.later import Later
 from distribution_manager.queues import results
+from distribution_manager.queues.consumer_registry import Consumer
 from distribution_manager.queues.errors import InvalidMessageError, OperationRefusedError, OverloadedError
 from distribution_manager.queues.message_calls import SendOutcome
 from distribution_manager.queues.message_validation import check_attributes, pack_attributes, unpack_attributes
@@ -81,8 +83,14 @@ async def first_missing_dependency(
 
 
 class Transfers:
-    def __init__(self, queues: QueueService) -> None:
+    """``address``: of the bridge."""
+
+    def __init__(self, queues: QueueService, address: str | None = None) -> None:
         self._queues = queues
+        self._address = address
+
+    def consumer(self, queue: QueueMetadata, name: str = "SQS bridge") -> Consumer:
+        return self._queues.consumers.find(queue.queue_id, "", self._address or "", "", name, "shadowq-bridge")
 
     async def send(self, queue: QueueMetadata, body: bytes) -> list[Outcome]:
         request = routes.BRIDGE_SEND.decode_body(body)
@@ -158,7 +166,8 @@ class Transfers:
                 )
                 for _ in range(receives)
             )
-            answers = await asyncio.gather(*calls, return_exceptions=True)
+            polls = (self.consumer(queue).poll(Later.of(call)) for call in calls)
+            answers = await asyncio.gather(*polls, return_exceptions=True)
             batches = [[] if isinstance(one, BaseException) else one for one in answers]
             messages += (_leaving(queue, message) for batch in batches for message in batch)
             for one in answers:  # what has come must go on, or it would lose an attempt
@@ -182,6 +191,8 @@ class Transfers:
             for part in parts
         )
         refusals = [refusal for answer in answers for refusal in answer]
+        consumer = self.consumer(queue)
+        (consumer.deleted if seconds is None else consumer.handled)(refusals)
         return [receipt for receipt, refusal in zip(receipts, refusals, strict=True) if refusal is not None]
 
 

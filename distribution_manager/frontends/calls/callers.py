@@ -30,6 +30,7 @@ from distribution_manager.driver import ORIGIN
 from distribution_manager.frontends.calls.errors import CallError, Code, call_error
 from distribution_manager.frontends.trace_parents import TraceParent
 from distribution_manager.later import Later
+from distribution_manager.queues.consumer_registry import Consumer
 from distribution_manager.queues.errors import OverloadedError
 from distribution_manager.queues.service import QueueService
 from distribution_manager.request_log import HUNG_UP, RequestLog, RequestRecord, shortened
@@ -71,6 +72,8 @@ class Caller:
         self.address = address
         self.parent = parent
         self.closed = False
+        self.worker = self.forwarded_for = ""
+        self._attended: list[Consumer] = []
         self.principal = gate.keys if isinstance(gate.keys, Principal) else INTERNAL
         self.conditions = {"aws:securetransport": str(gate.secure).lower(), "aws:sourceip": address}
         headers = {"aws:useragent": user_agent, "aws:referer": referer}
@@ -93,6 +96,21 @@ class Caller:
         """Raises ThrottledError."""
         if self._key is not None:
             self._key.count_connection(self)
+
+    def consumer(self, queue: QueueMetadata) -> Consumer:
+        key, agent = self.principal.access_key_id, self.conditions.get("aws:useragent", "")
+        return self.gate.queues.consumers.find(
+            queue.queue_id, key, self.address, self.forwarded_for, self.worker, agent
+        )
+
+    def attend(self, queue: QueueMetadata) -> None:
+        """It counts as polling the queue until ``leave``, even while it has no room for tasks."""
+        self._attended.append(consumer := self.consumer(queue))
+        consumer.attend(1)
+
+    def leave(self) -> None:
+        while self._attended:
+            self._attended.pop().attend(-1)
 
     def _look_up_key(self, keys: KeyRing) -> AccessKey:
         """The token is checked again only when the key has changed: a manager has more streams than cached tokens."""

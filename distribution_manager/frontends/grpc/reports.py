@@ -51,9 +51,10 @@ async def carry_out(caller: Caller, batch: list[pb.Report], lease_ms: int) -> li
             queue = await call.queue(batch[0].queue)
             if kind == "done":
                 reasons = await queues.delete(queue, receipts, caller.principal, [one.text for one in valid])
-                call.used.deleted = reasons.count(None)
+                call.used.deleted = caller.consumer(queue).deleted(reasons).count(None)
             else:
                 reasons = await queues.report(queue, receipts, valid, caller.principal)
+                caller.consumer(queue).handled(reasons)
         errors = [None if reason is None else refused(reason) for reason in reasons]
     except CallError as error:
         errors = [error] * len(receipts)

@@ -76,6 +76,7 @@ class TasksService:
         address = unquote(context.peer()).partition(":")[2].rpartition(":")[0].strip("[]")
         parent = from_w3c(headers.get("traceparent", ""))
         caller = Caller(self._gate, address, headers.get("user-agent", ""), parent, referer=headers.get("referer", ""))
+        caller.forwarded_for = headers.get("x-forwarded-for", "")
         trailers = () if self._load is None else ((TRAILER, self._load.report),)
         try:
             caller.authenticate(headers.get("authorization", "").rpartition(" ")[2], GRPC_AUDIENCE)
@@ -158,12 +159,14 @@ class TasksService:
     async def _work(self, caller: Caller, first: pb.WorkRequest, context: Any) -> None:
         if reason := self._not_ready():
             raise CallError(Code.UNAVAILABLE, reason)
+        caller.worker = first.worker
         stream = WorkStream(caller, partial(_read, context, pb.WorkRequest), partial(_write, context))
         self.workers.add(stream)
         try:
             await stream.run(first)
         finally:
             self.workers.remove(stream)
+            caller.leave()
 
 
 def _invocation(caller: Caller, request: Message, context: Any) -> Invocation:

@@ -126,6 +126,7 @@ class WorkStream:
                 for action in WORKER_ACTIONS:
                     queue = await call.queue(name, action)
                 check_range(f"queues[{name}]", weight, 1, v1.WEIGHT_MAX)
+                self._caller.attend(queue)
                 # a worker runs its tasks side by side, so it must not get two of one FIFO group
                 self._demand.sources.append(Source(name, weight, 1 if queue.fifo else BATCH_MESSAGES_MAX))
         searches = set(stream_recovery.searches(first.recalls))
@@ -259,6 +260,7 @@ class WorkStream:
             invocation=invocation,
             only_again=not tasks,
         )
+        self._caller.consumer(queue).received(messages)
         call.used.received += len(messages)
         call.used.received_bytes += sum(content_bytes(message.content) for message in messages)
         unix_ms = gate.queues.unix_ms

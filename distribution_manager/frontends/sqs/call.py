@@ -28,6 +28,7 @@ from distribution_manager.frontends.sqs.errors import (
 )
 from distribution_manager.frontends.sqs.models import QueueRequest
 from distribution_manager.later import Later
+from distribution_manager.queues.consumer_registry import Consumer
 from distribution_manager.queues.errors import (
     TRY_AGAIN,
     InvalidAttributeError,
@@ -155,6 +156,10 @@ class Call(msgspec.Struct, eq=False):
             self.is_begun_retry = True
             self.queues.refused_attempts.begin_retry(self.request.headers, self.principal.access_key_id)
         return invocation
+
+    def consumer(self, queue: QueueMetadata) -> Consumer:
+        record, agent = self.record, self.request.headers.get("user-agent", "")
+        return self.queues.consumers.find(queue.queue_id, record.key, record.client, record.forwarded_for, "", agent)
 
     def begin_change(self) -> Invocation:
         """For an operation that could undo a later one. Raises SqsError if its client has given it up."""

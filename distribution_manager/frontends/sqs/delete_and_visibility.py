@@ -41,7 +41,8 @@ def delete_message(call: Call, queue: QueueMetadata, request: DeleteMessageReque
             raise error
 
     if found := handle_of(queue, receipt):
-        return call.queues.delete_handles(queue, found[0], [found[1]], call.principal).then(answer)
+        deleting = call.queues.delete_handles(queue, found[0], [found[1]], call.principal)
+        return deleting.then(call.consumer(queue).deleted).then(answer)
     return delete_or_cancel(call, queue, [receipt]).then(answer)
 
 
@@ -51,7 +52,9 @@ def _delete_bundle(calls: list[Call], queue: QueueMetadata) -> Later[list[Outcom
     if len(found) < len(calls):
         return None
     deleting = calls[0].queues.delete_handles(queue, found[0][0], [one[1] for one in found], calls[0].principal)
-    return deleting.then(lambda refusals: list(map(_delete_result, calls, refusals)))
+    return deleting.then(calls[0].consumer(queue).deleted).then(
+        lambda refusals: list(map(_delete_result, calls, refusals))
+    )
 
 
 def _shard_of_delete(queue: QueueMetadata, request: DeleteMessageRequest) -> ShardKey | None:
@@ -104,9 +107,10 @@ def change_message_visibility(call: Call, queue: QueueMetadata, request: ChangeM
                 raise invalid_value(seconds, "VisibilityTimeout", TOTAL_TOO_LONG)
             raise refusal_error(refusal, receipt)
 
-    return call.queues.change_visibility(
+    changing = call.queues.change_visibility(
         queue, [receipt], [seconds * 1000], call.principal, progress, invocation=call.begin_change()
-    ).then(answer)
+    )
+    return changing.then(call.consumer(queue).handled).then(answer)
 
 
 def change_message_visibility_batch(
@@ -136,9 +140,10 @@ def change_message_visibility_batch(
     def answer(refusals: list[RefusalReason | None]) -> BatchResult:
         return _batch_result(ids, receipts, refusals, failed, refusal_error if queue.fifo else _gone_error)
 
-    return call.queues.change_visibility(
+    changing = call.queues.change_visibility(
         queue, receipts, timeouts_ms, call.principal, progress, invocation=call.begin_change()
-    ).then(answer)
+    )
+    return changing.then(call.consumer(queue).handled).then(answer)
 
 
 async def purge_queue(call: Call, request: QueueRequest) -> None:

@@ -104,7 +104,7 @@ def _receive(  # noqa: PLR0917 - a call with keywords is slow
     call: Call, queue: QueueMetadata, count: int, wait_ms: int, invocation: Invocation, attempt_id: str = ""
 ) -> Later[list[Message]]:
     visibility = call.asked.visibility_timeout
-    return call.queues.receive(
+    receive = call.queues.receive(
         queue,
         call.principal,
         max_messages=count,
@@ -116,6 +116,7 @@ def _receive(  # noqa: PLR0917 - a call with keywords is slow
         conditions=call.conditions,
         invocation=invocation,
     )
+    return call.consumer(queue).poll(receive)
 
 
 def _check(request: ReceiveMessageRequest, attempt_id: str = "") -> frozenset[str]:

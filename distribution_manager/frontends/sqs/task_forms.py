@@ -33,11 +33,11 @@ def split_texts(handles: list[str]) -> tuple[list[str], list[str]]:
 
 def delete_or_cancel(call: Call, queue: QueueMetadata, handles: list[str]) -> Later[list[RefusalReason | None]]:
     if TEXT_MARK not in (joined := "".join(handles)) and CANCEL not in joined:
-        return call.queues.delete(queue, handles, call.principal)
+        return call.queues.delete(queue, handles, call.principal).then(call.consumer(queue).deleted)
     cancelled = [_reference(handle, CANCEL) for handle in handles if handle.startswith(CANCEL)]
     if not cancelled:
         receipts, results = split_texts(handles)
-        return call.queues.delete(queue, receipts, call.principal, results)
+        return call.queues.delete(queue, receipts, call.principal, results).then(call.consumer(queue).deleted)
     if len(cancelled) != len(handles):
         raise invalid_parameter(f"In one batch, all receipt handles begin with {CANCEL} or none does.")
     return Later.of(call.queues.cancel(queue, cancelled, call.principal, invocation=call.begin_change()))

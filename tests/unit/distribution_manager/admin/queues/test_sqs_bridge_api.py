@@ -15,11 +15,12 @@ from distribution_manager.admin.queues.kafka_bridge_api import BridgeApi
 from distribution_manager.admin.queues.sqs_bridge_api import Transfers
 from distribution_manager.admin.route_dispatch import add_routes
 from distribution_manager.queues.errors import OverloadedError
+from shadowq.admin import routes
 from shadowq.client.admin import AdminClient
-from shadowq.protocol.bridging import Incoming, Run
+from shadowq.protocol.bridging import Fetch, Incoming, Run
 from shadowq.protocol.commands import Upgrade, encode
 from shadowq.protocol.saturation import DISK, Bottleneck
-from shadowq.protocol.transfers import Attribute, Deliver, Message, Poll
+from shadowq.protocol.transfers import Attribute, Deliver, Message, Poll, Receipts
 from shadowq_tools.bridge.sqs.cluster_queue import ClusterQueue
 from shadowq_tools.bridge.sqs.ends import ThrottledError
 from shadowq_tools.bridge.sqs.remote_queue import _message
@@ -123,3 +124,18 @@ async def test_a_slow_request_ends_early(manager: MemoryManager, monkeypatch: py
     outcomes = await transfers.send(queue, encode(Deliver("old.fifo", messages)))
     assert [one.verdict for one in outcomes] == (["stored"] * 10 + ["busy"]) * 2
     assert len(await transfers.receive(queue, encode(Poll(30, 0)))) == 10
+
+
+async def test_bridges_are_consumers(manager: MemoryManager) -> None:
+    queue = await manager.queues.create_queue("q", {}, {})
+    await manager.submit(queue.shard(0), Upgrade(3))
+    add_routes(app := web.Application(), BridgeApi(manager.admin_context()))
+    async with TestServer(app) as server:
+        admin = AdminClient([f"http://127.0.0.1:{server.port}"])
+        await Transfers(manager.queues).send(queue, encode(Deliver("old", [Message("1", "", "x")])))
+        (message,) = await asyncio.to_thread(admin.call, routes.BRIDGE_RECEIVE({"queue": "q"}, Poll(30, 0)))
+        await asyncio.to_thread(admin.call, routes.BRIDGE_RECEIPTS({"queue": "q"}, Receipts([message.receipt], None)))
+        await asyncio.to_thread(admin.call, routes.BRIDGE_EXPORT({"queue": "q"}, Fetch(0, 10)))
+    consumers = manager.queues.consumers.queues[queue.queue_id].consumers
+    found = {(who[1], who[3]): one.totals(one.seen_s, 30)["deleted"] for who, one in consumers.items()}
+    assert found == {("127.0.0.1", "SQS bridge"): 1, ("127.0.0.1", "Kafka bridge"): 0}
