@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from distribution_manager.console_settings import ConsoleSettings
-from distribution_manager.core.limits import BALANCE_AFTER_MS_DEFAULT, HEAL_AFTER_MS_DEFAULT
+from distribution_manager.core.limits import BALANCE_AFTER_MS_DEFAULT, CONSUMER_WINDOW_S_DEFAULT, HEAL_AFTER_MS_DEFAULT
 from distribution_manager.request_log import WRITTEN
 from shadowq.net.optional_tls import MODES_HELP, REQUIRE, check_mode
 from shadowq.protocol.addresses import Address, parse_address, parse_dns_servers, parse_peer, parse_peers
@@ -296,6 +296,15 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
         metadata=about("seconds for which a preferred region must be healthy before queues fail back", int),
     )
 
+    # docs/troubleshooting.md
+    consumer_window_s: int = field(
+        default=CONSUMER_WINDOW_S_DEFAULT,
+        metadata=about("seconds per window for rates of consumers and retries; two windows count", int),
+    )
+    no_consumer_after_s: int = field(
+        default=300, metadata=about("seconds for which messages may wait unpolled before their queue is reported", int)
+    )
+
     # docs/logs.md, docs/tracing.md
     log_requests: str = field(default="errors", metadata=about("which requests are logged: errors, all or none"))
     trace_percent: float = field(
@@ -418,6 +427,7 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
         self._check_at_least(0, "key_requests_per_second", "key_bytes_per_second", "key_connections_max")
         self._check_at_least(0, "default_max_bytes_per_shard")
         self._check_at_least(0, "name_reuse_s", "heal_after_s", "balance_after_s", "stop_delay_s")
+        self._check_at_least(1, "consumer_window_s", "no_consumer_after_s")
         self._check_at_least(1, "connections_max", "head_timeout_s", "body_timeout_s", "idle_timeout_s")
         if self.request_bytes_max < REQUEST_BYTES_MAX_MIN:
             raise ConfigError(f"request-bytes-max: must be at least {REQUEST_BYTES_MAX_MIN}, for messages of 1 MiB")

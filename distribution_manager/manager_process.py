@@ -36,6 +36,7 @@ from distribution_manager.admin.disasters.salvage import SalvageApi
 from distribution_manager.admin.handlers import AdminContext
 from distribution_manager.admin.monitoring.activity import ActivityApi
 from distribution_manager.admin.monitoring.checkup_api import CheckupApi
+from distribution_manager.admin.monitoring.consumers_api import ConsumersApi
 from distribution_manager.admin.monitoring.drills_api import DrillsApi
 from distribution_manager.admin.monitoring.metrics import Metrics
 from distribution_manager.admin.monitoring.readiness import ManagerHealth
@@ -163,6 +164,8 @@ class Manager:
         self.nodes = Nodes(self.driver, self.records, self.peers, config.cluster)
         access = AccessControl(config.arn_region, config.account_id, enforced=config.require_auth)
         self.queues = QueueService(self.driver, self.records, access)
+        self.queues.consumers.window_s = config.consumer_window_s
+        self._core.env.on_dead_letters = self.queues.consumers.count_dead_letters
         self.metrics = Metrics(self.driver)
         stale_names = lambda: resolver.stale + self.coordination.resolver.stale  # noqa: E731 - as short as it can be
         self.metrics.add_gauge("shadowq_dns_stale", "DNS records in use past their TTL", stale_names)
@@ -288,17 +291,19 @@ class Manager:
         app = web.Application(client_max_size=REQUEST_BYTES_MAX)
         app.router.add_get("/link", self.links.listener.handle)
         activity = ActivityApi(context, self.usage.meter, self.admin.node_rows)
+        consumers = ConsumersApi(context, self.config.no_consumer_after_s)
         patient = context._replace(peers=self.peers)  # waits for a peer even without its heartbeats
         cipher = self.records.cipher
         self.admin.mount(
             app,
             activity,
+            consumers,
             CheckupApi(context, self.metrics, self.coordination, self.usage, links=self.links, log=self._request_log),
             RequestsApi(context, self._request_log),
             self.nodes,
             UsageApi(self.usage),
             QueueSettingsApi(context),
-            QueuesApi(context, activity),
+            QueuesApi(context, activity, consumers),
             DrillsApi(self.coordination.beside("drills")),
             AccessKeysApi(
                 self.driver,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from shadowq.admin.status import EtcdState, PauseState, VerdictRow, WithVerdicts
-from shadowq.telemetry.logs import printable, time_text
+from shadowq.admin.status import EtcdState, VerdictRow, WithVerdicts
+from shadowq.admin.status import pause_text as pause_text  # noqa: PLC0414 - commands find all wordings here
 
 STATE_TEXTS: Final = {"unavailable": "cannot be used", "unknown": "may be unusable", "full": "cannot grow"}
 
@@ -24,13 +24,6 @@ def problem(row: VerdictRow) -> str:
 
 def paragraphs(report: WithVerdicts) -> list[str]:
     return [f"{problem(row)}\n    {row['advice']}" for row in troubles(report)]
-
-
-def pause_text(pause: PauseState) -> str:
-    """One line, which begins with "paused"."""
-    since, until = (ms and time_text(ms / 1000)[:19] + "Z" for ms in (pause["since_ms"], pause["until_ms"]))
-    parts = {" by ": pause["by"], " since ": since, " until ": until, ": ": pause["reason"]}
-    return printable("paused" + "".join(f"{word}{value}" for word, value in parts.items() if value))
 
 
 def age(manager: str | None, etcd: EtcdState | None) -> list[str]:

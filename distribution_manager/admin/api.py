@@ -169,11 +169,10 @@ class AdminApi(Handlers):
     async def _queue_rows(
         self, names: list[str], tally: Tally, *, digest: bool, consumption: bool
     ) -> AsyncIterator[QueueStatus]:
-        directory, late = self._core.directory, set[str]()
+        late = set[str]()
         for start in range(0, len(names), INSPECT_SHARDS_MAX):
             page = names[start : start + INSPECT_SHARDS_MAX]
-            ids = (directory.queue_ids.get(name, "") for name in page)
-            queues = list(filter(None, map(directory.queues.get, ids)))
+            queues = self._existing(page)
             shards = [shard for queue in queues for shard in queue.shard_keys]
             replicas = await self._inspect(shards, late, digest=digest, consumption=consumption)
             judge = self._core.judge()

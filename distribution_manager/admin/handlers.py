@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from http import HTTPStatus
 from typing import NamedTuple, TypeVar
 
@@ -36,6 +37,12 @@ class Handlers:
         if queue is None:
             raise RefusalError(404, f"there is no queue {name!r}")
         return queue
+
+    def _existing(self, names: Iterable[str]) -> list[QueueMetadata]:
+        """Those of these queues that the cache has and can read, each once."""
+        directory = self._core.directory
+        ids = (directory.queue_ids.get(name, "") for name in dict.fromkeys(names))
+        return list(filter(None, map(directory.queues.get, ids)))
 
     def _shard_record(self, shard: str) -> ShardRecord:
         """An empty one if the shard is unknown."""

@@ -5,6 +5,7 @@ from typing import Annotated, NotRequired, TypedDict
 
 import msgspec
 
+from shadowq.admin.consumers import Rates, Trouble, Troubles
 from shadowq.admin.status import Availability, PauseState
 
 
@@ -13,15 +14,19 @@ class QueueQuery(TypedDict):
 
 
 class QueuesQuery(TypedDict, total=False):
-    """``search``: a part of the name. ``page`` counts from 0. ``queues``: only these, separated by commas."""
+    """``search``: a part of the name. ``page`` counts from 0. ``queues``: only these, separated by commas.
 
+    ``troubles``: add each queue's trouble and rates. Without ``search`` and ``queues``, those in trouble come first.
+    """
+
+    troubles: bool
     search: str
     page: Annotated[int, msgspec.Meta(ge=0)]
     queues: str
 
 
 class QueueSummary(TypedDict):
-    """Counts that no owner or replica reports are null."""
+    """Counts that no owner or replica reports are null. ``dead_letters``: the depth of its dead-letter queue."""
 
     name: str
     verdict: NotRequired[Availability]
@@ -35,11 +40,15 @@ class QueueSummary(TypedDict):
     dead_letter_queue: str | None
     attributes: dict[str, str]
     pause: NotRequired[PauseState | None]
+    trouble: NotRequired[Trouble | None]
+    per_second: NotRequired[Rates]
+    dead_letters: NotRequired[int | None]
 
 
 class QueuesPage(TypedDict):
     queues: list[QueueSummary]
     matches: int
+    troubles: NotRequired[Troubles]
 
 
 class NewQueue(msgspec.Struct, forbid_unknown_fields=True):

@@ -11,6 +11,7 @@ from shadowq.admin import (
     backup,
     causes,
     checkup,
+    consumers,
     drills,
     log,
     messages,
@@ -55,6 +56,15 @@ OWN_ACTIVITY = Get[traffic.ActivityQuery, traffic.OwnActivity](
 )
 OWN_CONTENTS = Get[traffic.ActivityQuery, dict[str, traffic.Contents]](
     "/admin/activity/contents", "look", "Count the messages of one manager's shards.", internal=True
+)
+CONSUMERS = Get[queues.QueueQuery, consumers.QueueConsumers](
+    "/admin/consumers", "look", "List a queue's consumers at all managers.", console=True
+)
+TROUBLES = Get[traffic.ActivityQuery, consumers.Troubles](
+    "/admin/troubles", "look", "List queues that are paused, failing, or without working consumers."
+)
+OWN_SIGNS = Get[consumers.SignsQuery, consumers.OwnSigns](
+    "/admin/consumers/own", "look", "Show what one manager knows of queues' consumers.", internal=True
 )
 REQUESTS = Get[traffic.RequestsQuery, traffic.RecentRequests](
     "/admin/requests", "look", "Search clients' recent requests."

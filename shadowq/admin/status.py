@@ -5,6 +5,7 @@ from typing import NotRequired, TypedDict
 
 from shadowq.protocol.limits import LAG_MAX
 from shadowq.protocol.verdicts import State
+from shadowq.telemetry.logs import printable, time_text
 
 
 class StatusQuery(TypedDict, total=False):
@@ -208,6 +209,13 @@ class PauseState(TypedDict):
     reason: str
     since_ms: int
     until_ms: int | None
+
+
+def pause_text(pause: PauseState) -> str:
+    """One line, which begins with "paused"."""
+    since, until = (ms and time_text(ms / 1000)[:19] + "Z" for ms in (pause["since_ms"], pause["until_ms"]))
+    parts = {" by ": pause["by"], " since ": since, " until ": until, ": ": pause["reason"]}
+    return printable("paused" + "".join(f"{word}{value}" for word, value in parts.items() if value))
 
 
 class QueueStatus(ReplicaSetStatus):

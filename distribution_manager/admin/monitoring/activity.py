@@ -179,8 +179,7 @@ class ActivityApi(Handlers):
             self._fullest = await self._search_fullest()
         self._driver.enter()
         directory, rows = self._core.directory, dict[str, Contents]()
-        named = filter(None, (directory.queues.get(directory.queue_ids.get(name, "")) for name in busy))
-        for shard in self._fullest.union(*(queue.shard_keys for queue in named)):
+        for shard in self._fullest.union(*(queue.shard_keys for queue in self._existing(busy))):
             queue, leader = directory.metadata(shard), owners[shard].leader if shard in owners else None
             if queue is None or leader is None or leader.summary is None:
                 continue

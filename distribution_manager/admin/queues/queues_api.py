@@ -7,11 +7,15 @@ Invariant: looking wakes no queue. If no owner says what a queue holds, its repl
 
 from __future__ import annotations
 
+import asyncio
+
 import msgspec
 
 from distribution_manager.admin.handlers import AdminContext, Handlers
 from distribution_manager.admin.monitoring.activity import NAMED_MAX, ActivityApi, named_queues
 from distribution_manager.admin.monitoring.availability_counts import shown_verdict
+from distribution_manager.admin.monitoring.consumers_api import ConsumersApi
+from distribution_manager.admin.monitoring.queue_trouble import dead_letter_queue
 from distribution_manager.admin.route_dispatch import Call, RefusalError, handles
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.queue_config.pause_attributes import pause_of
@@ -26,9 +30,10 @@ from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX
 
 
 class QueuesApi(Handlers):
-    def __init__(self, context: AdminContext, activity: ActivityApi) -> None:
+    def __init__(self, context: AdminContext, activity: ActivityApi, consumers: ConsumersApi) -> None:
         super().__init__(context)
         self._activity = activity
+        self._consumers = consumers
 
     @handles(routes.QUEUES)
     async def _page(self, call: Call[QueuesQuery]) -> QueuesPage:
@@ -38,9 +43,22 @@ class QueuesApi(Handlers):
         names = named_queues(query["queues"]) if "queues" in query else directory.names
         if part:
             names = [name for name in names if part in name.lower()]
-        ids = (directory.queue_ids.get(name, "") for name in names[start : start + NAMED_MAX])
-        rows = await self._rows(list(filter(None, map(directory.queues.get, ids))))
-        return {"queues": rows, "matches": len(names)}
+        if not query.get("troubles"):
+            return {"queues": await self._rows(self._existing(names[start : start + NAMED_MAX])), "matches": len(names)}
+        troubles = await self._consumers.troubles([])
+        first = dict.fromkeys(flow["name"] for flow in troubles["queues"] if not part and "queues" not in query)
+        ordered = [*first, *(name for name in names[: start + NAMED_MAX] if name not in first)] if first else names
+        rows = await self._rows_with_troubles(self._existing(ordered[start : start + NAMED_MAX]))
+        return {"queues": rows, "matches": len(names), "troubles": troubles}
+
+    async def _rows_with_troubles(self, queues: list[QueueMetadata]) -> list[QueueSummary]:
+        targets = [one for one in self._existing(map(dead_letter_queue, queues)) if one not in queues]
+        rows, flows = await asyncio.gather(self._rows(queues + targets), self._consumers.flows(queues))
+        depths = {row["name"]: row["depth"] for row in rows}
+        for row, flow in zip(rows, flows, strict=False):
+            row["trouble"], row["per_second"] = flow["trouble"], flow["per_second"]
+            row["dead_letters"] = depths.get(row["dead_letter_queue"] or "")
+        return rows[: len(queues)]
 
     async def _rows(self, queues: list[QueueMetadata]) -> list[QueueSummary]:
         in_reach = [self._core.config.manager, *self._core.env.links.managers]
