@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from shadowq.admin import routes
 from shadowq.admin.checkup import Checkup
+from shadowq.admin.consumers import Troubles
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq_tools import verdict_texts
 from shadowq_tools.cli import saturation_texts, storage_checks
@@ -27,6 +28,7 @@ THREADS_MAX: Final = 32
 BETWEEN_LOOKS_S: Final = 3.0
 """Longer than anything takes that passes by itself: a takeover, for instance."""
 ONE_LOOK: Final = "Not checked, to answer quickly: slow disks, late nodes, and stuck messages. --thorough checks these."
+MORE_TROUBLES: Final = "More queues may be paused, failing or without consumers. To check one: shadowq consumers QUEUE"
 
 
 def add_commands(commands: Any) -> None:
@@ -41,6 +43,7 @@ def run_doctor(options: argparse.Namespace) -> int:
     before, now = look_twice(admin, thorough=options.thorough)
     findings = diagnose_outage(now) if before is None else diagnose(before, now)
     notes = [*left_out(now.status), *verdict_texts.age(now.status.get("answered_by", ""), now.status.get("etcd"))]
+    notes += [MORE_TROUBLES] * bool(now.troubles and now.troubles["more"])
     well = f"nothing is wrong with {len(now.checkups)} managers, {len(now.nodes)} nodes and their queues"
     report = {"managers": sorted(now.checkups), "findings": [finding._asdict() for finding in findings]}
     text = "\n\n".join([*map(finding_text, findings), *notes, *[ONE_LOOK] * (before is None)]) if findings else well
@@ -72,6 +75,7 @@ def look(admin: AdminClient, queue: str = "") -> Look:
     """At one queue, or at all. Raises ClusterError if no manager answers."""
     with ThreadPoolExecutor(THREADS_MAX) as pool:
         direct = {address: pool.submit(client.checkup) for address, client in admin.each().items()}
+        troubles = pool.submit(ask_troubles, admin, [queue])
         status = admin.call(routes.STATUS({"consumption": "1", "queue": queue}))
         missing = {row["name"] for row in status["managers"]} - admin.heard()
         relayed = {name: pool.submit(admin.checkup, name) for name in sorted(missing)}
@@ -81,7 +85,15 @@ def look(admin: AdminClient, queue: str = "") -> Look:
     away = {name: why for name, why in away.items() if name not in checkups}
     # others may reach a manager that we cannot reach, and an address is not named again beside its manager
     silent = {address: why for address, why in silent.items() if address not in map(known.get, others | away)}
-    return Look(time.time(), checkups, silent | away, status)
+    return Look(time.time(), checkups, silent | away, status, troubles.result())
+
+
+def ask_troubles(admin: AdminClient, named: list[str]) -> Troubles:
+    """With the rates of the named queues. A manager before release 0.5 gives only a notice."""
+    try:
+        return admin.call(routes.TROUBLES({"queues": ",".join(named)}))
+    except ClusterError as error:
+        return {"queues": [], "more": False, "notices": [f"the troubles of queues are not known: {error}"]}
 
 
 def _reports(answers: dict[str, Future[Checkup]]) -> tuple[dict[str, Checkup], dict[str, str]]:

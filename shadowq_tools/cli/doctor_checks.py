@@ -409,7 +409,7 @@ def _consumers(look: Look) -> Iterator[Finding]:
         for shard in queue["shards"]:
             reports = [replica for replica in shard["replicas"] if "waited" in replica]
             deliveries = min((replica["deliveries"] for replica in reports), default=0)
-            if deliveries >= DELIVERIES_MAX:
+            if deliveries >= DELIVERIES_MAX and queue["name"] not in look.paused:
                 problem = f"possible poison message: it was received {deliveries} times, and never deleted"
                 remedy = f"To see which one: shadowq log {queue['name']} --since 15m. A RedrivePolicy dead-letters it."
                 yield Finding("poison", queue["name"], problem, remedy)
@@ -417,8 +417,17 @@ def _consumers(look: Look) -> Iterator[Finding]:
                 waiting.append(queue["name"])
     if waiting:
         problem = f"{_queues(waiting)}: the oldest messages will soon be deleted, since their retention period ends"
-        remedy = "Start consumers, or raise MessageRetentionPeriod. If nobody needs the messages, purge the queue."
+        remedy = (
+            f"{_to_consume(look, waiting)}, or raise MessageRetentionPeriod. "
+            "If nobody needs the messages, purge the queue."
+        )
         yield Finding("starving", "queues", problem, remedy)
+
+
+def _to_consume(look: Look, queues: list[str]) -> str:
+    if not (paused := sorted(look.paused.intersection(queues))):
+        return "Start consumers"
+    return f"Resume {_queues(paused)} with shadowq unpause" + ", start consumers" * (not look.paused.issuperset(queues))
 
 
 def _dead_letter_queues(look: Look) -> Iterator[Finding]:
@@ -451,7 +460,7 @@ def _full_queues(look: Look) -> Iterator[Finding]:
         problem = f"this queue has reached its size limit: {count} sends were refused in the last minute"
         remedy = (
             "Without a limit of its own, it has the managers' --default-max-bytes-per-shard. "
-            f"Start consumers, or raise --size, --bytes or --max of: shadowq shards {name}"
+            f"{_to_consume(look, [name])}, or raise --size, --bytes or --max of: shadowq shards {name}"
         )
         yield Finding("queue-full", name, problem, remedy)
 
@@ -477,5 +486,6 @@ CHECKS: Final[tuple[Callable[[Look], Iterator[Finding]], ...]] = (
         _late_nodes,
     ),
     *(_overloads, _room, _full_queues, _connections, _refused_clients, _dead_letter_queues, _consumers),
+    flow_diagnosis.queue_states,
     *(_shared_databases, _certificates, _clocks, _unsaved_usage, _releases),
 )

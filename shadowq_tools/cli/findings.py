@@ -8,6 +8,7 @@ from functools import cached_property
 from typing import NamedTuple
 
 from shadowq.admin.checkup import Checkup, NodeCheckup, ProcessCheckup
+from shadowq.admin.consumers import Troubles
 from shadowq.admin.status import Status
 from shadowq.admin.storage import NodeStorage
 
@@ -25,13 +26,18 @@ class Finding(NamedTuple):
 class Look:
     """``checkups``: the managers' reports, by name. ``silent``: why other managers gave none, by name or address.
 
-    ``status``: as of ``/admin/status``. ``unix_s``: when it was.
+    ``status``: as of ``/admin/status``. ``unix_s``: when it was. ``troubles``: as of ``/admin/troubles``.
     """
 
     unix_s: float
     checkups: dict[str, Checkup]
     silent: dict[str, str]
     status: Status
+    troubles: Troubles | None = None
+
+    @cached_property
+    def paused(self) -> set[str]:
+        return {queue["name"] for queue in self.status["queues"] if queue.get("pause")}
 
     @cached_property
     def nodes(self) -> dict[str, list[NodeCheckup]]:

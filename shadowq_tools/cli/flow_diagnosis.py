@@ -26,8 +26,17 @@ def troubles(before: Look, now: Look) -> Iterator[Finding]:
                 yield from [finding for reports in shards for finding in check(queue, *reports)][:1]
 
 
+def queue_states(look: Look) -> Iterator[Finding]:
+    """As the managers judge them, in admin/monitoring/queue_trouble.py."""
+    for flow in look.troubles["queues"] if look.troubles else ():
+        if trouble := flow["trouble"]:
+            yield Finding(trouble["state"], flow["name"], trouble["problem"], trouble["remedy"])
+
+
 def own_limits(queue: QueueStatus) -> Iterator[Finding]:
-    if count := sum(report.get("limited", 0) for report in _reports(queue) if report):
+    """A pause holds back all messages, whatever the limits are."""
+    count = sum(report.get("limited", 0) for report in _reports(queue) if report)
+    if count and not queue.get("pause"):
         limits = ", ".join(f"{name}={value}" for name, value in queue["limits"].items())
         problem = f"{count} messages cannot be received now, and the queue has {limits}"
         yield Finding("queue-limit", queue["name"], problem, "If they wait too long, raise the limit.")
@@ -69,7 +78,7 @@ def _subscribers(before: QueueStatus, queue: QueueStatus) -> Iterator[Finding]:
 
 
 def _late_deletes(queue: QueueStatus, before: ReplicaStatus, now: ReplicaStatus) -> Iterator[Finding]:
-    if before.get("late_deletes") and now.get("late_deletes"):
+    if before.get("late_deletes") and now.get("late_deletes") and not queue.get("pause"):
         problem = "work is done twice: consumers often delete a message only after another one has received it"
         remedy = "Raise the VisibilityTimeout, or let consumers extend it with ChangeMessageVisibility."
         yield Finding("visibility-timeout", queue["name"], problem, remedy)

@@ -13,7 +13,7 @@ from shadowq.text.terminal import Parser
 PURPOSES: Final = {
     "Run a process": ("dev", "manager", "node", "worker", "proxy"),
     "Run a local cluster": ("up", "down", "add", "remove", "restart", "kill", "freeze", "resume"),
-    "Monitor and troubleshoot": ("status", "top", "doctor", "why", "latency", "explain", "log", "usage"),
+    "Monitor and troubleshoot": ("status", "top", "doctor", "why", "consumers", "latency", "explain", "log", "usage"),
     "Work with queues and messages": ("messages", "pause", "unpause", "replay", "shards", "bridge", "migrate"),
     "Deploy and maintain": ("init", "promote", "drain", "evacuate", "rebalance", "forget", "upgrade", "scrub"),
     "Back up and recover": ("backup", "restore", "recover", "restored", "drill"),

@@ -18,6 +18,7 @@ from collections.abc import Callable
 from typing import Any, Final, cast
 
 from shadowq.admin import routes
+from shadowq.admin.consumers import QueueFlow, Troubles
 from shadowq.admin.status import EtcdState, ProcessRow, SaturationRow, WithSaturations, WithVerdicts
 from shadowq.admin.traffic import Activity, ManagerActivity, QueueActivity
 from shadowq.client.admin import AdminClient, ClusterError
@@ -29,6 +30,7 @@ from shadowq_tools import verdict_texts
 from shadowq_tools.cli import saturation_texts
 from shadowq_tools.cli.arguments import add_local_command, print_result
 from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
+from shadowq_tools.cli.doctor import ask_troubles
 from shadowq_tools.local_cluster.status import table
 
 KEY_WAIT_MS: Final = 200
@@ -37,8 +39,12 @@ ANSWER_S_MAX: Final = 12.0
 """Longer than a manager waits for the others."""
 STALE_S: Final = 7.0
 NAME_CHARACTERS_MIN: Final = 16
+FLOWS_MAX: Final = 25
+"""So many queues that are well show their retries and dead letters. A request can name no more."""
+FLOW_CHARACTERS: Final = len("  RETRY/s  DEAD/s  never-deleted")
+"""A terminal that lacks so much room shows a queue's trouble only above the tables."""
 TROUBLES_MAX: Final = 3
-"""The worst verdicts, and as many saturations, above the tables."""
+"""The worst verdicts, and as many saturations and queues in trouble, above the tables."""
 ORDERS: Final[dict[str, Callable[[QueueActivity], float]]] = {
     "operations": lambda queue: queue["per_second"]["operations"],
     "depth": lambda queue: queue["depth"] or 0,
@@ -49,6 +55,9 @@ RATES: Final = {"operations": "OPS/s", "failed": "FAIL/s", "sent": "SENT/s", "re
 
 
 class Report(Activity, WithVerdicts, WithSaturations, total=False):
+    """``troubles``: it also has the rates of retries and dead letters of the busiest queues."""
+
+    troubles: Troubles
     answered_by: str
     etcd: EtcdState
 
@@ -87,7 +96,9 @@ class _Feed:
         activity = admin.call(routes.ACTIVITY(), timeout_s=ANSWER_S_MAX)
         regions = admin.call(routes.REGIONS(), timeout_s=ANSWER_S_MAX)
         more = {key: regions[key] for key in ("answered_by", "etcd", "verdicts", "saturations") if key in regions}
-        self.report = cast("Report", {**activity, **more})
+        busiest = sorted(activity["queues"], key=ORDERS["operations"], reverse=True)[:FLOWS_MAX]
+        troubles = ask_troubles(admin, [queue["name"] for queue in busiest])
+        self.report = cast("Report", {**activity, **more, "troubles": troubles})
         self._answered_s, self._problem = time.monotonic(), ""
 
     def follow(self) -> None:
@@ -138,15 +149,20 @@ def render(report: Report, order: str, width: int = sys.maxsize) -> str:
         [row["name"], row["state"], _percent(row.get("cpu")), _number(row.get("owned")), *_rates(row)]
         for row in report["managers"]
     ]
+    flows = {flow["name"]: flow for flow in report["troubles"]["queues"]} if "troubles" in report else {}
+    problems = [f"{name}: {trouble['problem']}" for name, flow in flows.items() if (trouble := flow["trouble"])]
+    if len(problems) > TROUBLES_MAX:
+        problems[TROUBLES_MAX:] = [f"{len(problems) - TROUBLES_MAX} more queues are in trouble: see shadowq doctor"]
     blocks = [
         f"{report['queue_count']:,} queues; per second: {operations} operations, {failed} failed, "
         f"{sent} bytes in, {received} out",
         *map(verdict_texts.problem, verdict_texts.troubles(report)[:TROUBLES_MAX]),
         *(_saturation(row, width) for row in report.get("saturations", [])[:TROUBLES_MAX]),
+        *["\n".join(map(printable, problems))] * bool(problems),
         *verdict_texts.age(report.get("answered_by", ""), report.get("etcd")),
         table(["MANAGER", "STATE", "CPU", "SHARDS", *RATES.values()], managers, numbers_from=2),
         table(["NODE", "STATE", "CPU", "MEMORY", "DISK FREE"], list(map(_node, report["nodes"])), numbers_from=2),
-        _queues(sorted(report["queues"], key=ORDERS[order], reverse=True), width),
+        _queues(sorted(report["queues"], key=ORDERS[order], reverse=True), flows, width),
     ]
     return "\n\n".join(blocks)
 
@@ -164,7 +180,7 @@ def _node(row: ProcessRow) -> list[str]:
     return [row["name"], state, _percent(row.get("cpu")), memory, _percent(row.get("disk_free"))]
 
 
-def _queues(queues: list[QueueActivity], width: int) -> str:
+def _queues(queues: list[QueueActivity], flows: dict[str, QueueFlow], width: int) -> str:
     header = [*RATES.values(), "SEND ms", "DEPTH", "FLIGHT", "AGE"]
     numbers = [
         [*_rates(row), *(_number(row[name]) for name in ("send_ms", "depth", "in_flight")), _age(row["oldest_s"])]
@@ -172,8 +188,18 @@ def _queues(queues: list[QueueActivity], width: int) -> str:
     ]
     taken = len(table(header, numbers, numbers_from=0).partition("\n")[0]) + len("  ")
     room = max(NAME_CHARACTERS_MIN, width - taken)
+    if room >= NAME_CHARACTERS_MIN + FLOW_CHARACTERS:
+        room, header = room - FLOW_CHARACTERS, [*header, "RETRY/s", "DEAD/s", "STATE"]
+        numbers = [[*cells, *_flow(flows.get(queue["name"]))] for queue, cells in zip(queues, numbers, strict=True)]
     rows = [[_shortened(queue["name"], room), *cells] for queue, cells in zip(queues, numbers, strict=True)]
     return table(["QUEUE", *header], rows, numbers_from=1)
+
+
+def _flow(flow: QueueFlow | None) -> list[str]:
+    if flow is None:
+        return ["-", "-", "-"]
+    rates, trouble = flow["per_second"], flow["trouble"]
+    return [_number(rates["retried"]), _number(rates["dead_letters"]), trouble["state"] if trouble else "-"]
 
 
 def _shortened(name: str, room: int) -> str:

@@ -85,7 +85,9 @@ class Patient(FakeClocks):
 
     def manager(self, state: ClusterState, member: Member, data_dir: Path) -> list[str]:
         files = ["--tls-cert", str(self.certificate), "--tls-key", str(self.certificate)]
-        return [*super().manager(state, member, data_dir), *(files if member.region == "c" else [])]
+        # findings about consumers end soon, and the messages that other tests leave behind make none
+        spans = ["--consumer-window-s=3", "--no-consumer-after-s=86400"]
+        return [*super().manager(state, member, data_dir), *spans, *(files if member.region == "c" else [])]
 
     def node(self, state: ClusterState, member: Member, data_dir: Path) -> list[str]:
         command = super().node(state, member, data_dir)
@@ -213,7 +215,7 @@ def test_a_message_at_which_consumers_fail(cluster: LocalCluster, diagnose: Diag
     for _ in range(DELIVERIES_MAX - 1):
         client.receive_message(QueueUrl=url, VisibilityTimeout=0, WaitTimeSeconds=5)
     (message,) = client.receive_message(QueueUrl=url, VisibilityTimeout=600, WaitTimeSeconds=5)["Messages"]
-    with planted(cluster, diagnose, ("poison", "poisoned")):
+    with planted(cluster, diagnose, ("poison", "poisoned"), ("never-deleted", "poisoned")):
         client.delete_message(QueueUrl=url, ReceiptHandle=message["ReceiptHandle"])
     client.close()
 

@@ -37,9 +37,11 @@ def texts(attributes: dict[str, object]) -> dict[str, str]:
 class Queue:
     """``creator``: the client that makes it, if that is another one."""
 
-    def __init__(self, sqs: Any, creator: Any = None, /, *, fifo: bool = False, **attributes: object) -> None:
+    def __init__(
+        self, sqs: Any, creator: Any = None, /, *, fifo: bool = False, name: str = "", **attributes: object
+    ) -> None:
         self.sqs = sqs
-        self.name = uuid.uuid4().hex + ".fifo" * fifo
+        self.name = (name or uuid.uuid4().hex) + ".fifo" * fifo
         kind = {"FifoQueue": True, "ContentBasedDeduplication": True} if fifo else {}
         given = texts({"VisibilityTimeout": 600, **kind, **attributes})
         (creator or sqs).create_queue(QueueName=self.name, Attributes=given)

@@ -15,6 +15,7 @@ from shadowq_tools import cli
 from shadowq_tools.cli import doctor
 from shadowq_tools.cli.doctor_checks import diagnose, diagnose_outage, limits
 from shadowq_tools.cli.findings import Look
+from shadowq_tools.cli.flow_diagnosis import own_limits
 from tests.saturations import BURST, KEY, OVERLOAD, rows
 
 REGIONS = ("a", "b", "c")
@@ -353,3 +354,17 @@ def test_a_gray_failure_is_named_once_and_only_if_it_lasts(look: Look) -> None:
     row = {"cause": "packet-size", "where": "a - b", "problem": "", "advice": ""}
     look.status["impairments"] = [row, row, row | {"cause": "silent"}]
     assert (found(look), found(healthy(), look)) == ([("packet-size", "a - b")], [])
+
+
+def test_a_paused_queue_is_a_finding_that_blames_neither_limits_nor_consumers(look: Look) -> None:
+    queue: Any = look.status["queues"][0]
+    queue |= {"pause": {"by": "ada"}, "limits": {"MaxRate": "1"}}
+    for replica in queue["shards"][0]["replicas"]:
+        replica |= {"deliveries": 1_000, "waited": 0.99, "late_deletes": True, "limited": 7, "outbox": None}
+    look.checkups["m-a"]["full_queues"] = {"orders": 3}
+    flow = {"name": "orders", "trouble": {"state": "paused", "problem": "paused by ada", "remedy": "unpause"}}
+    paused = Look(NOW_S, look.checkups, {}, look.status, {"queues": [flow]})
+    findings = diagnose(paused, paused)
+    assert [finding.kind for finding in findings] == ["queue-full", "starving", "paused"]
+    assert all("unpause" in finding.remedy and "consumers" not in finding.remedy for finding in findings)
+    assert not list(own_limits(queue))
