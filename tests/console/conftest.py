@@ -33,9 +33,13 @@ def browser() -> Iterator[Any]:
 
 
 @pytest.fixture(scope="module")
-def cluster(browser: Any, tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
+def cluster(
+    browser: Any, tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest
+) -> Iterator[LocalCluster]:
+    """A module may give its managers MANAGER_SETTINGS."""
     folder, links = tmp_path_factory.mktemp("console"), links_on_a_line(PLACES_MS)
-    with RelayedCluster(folder, links, regions=PLACES_MS, streams=True) as cluster:
+    settings = getattr(request.module, "MANAGER_SETTINGS", ())
+    with RelayedCluster(folder, links, regions=PLACES_MS, streams=True, manager_settings=settings) as cluster:
         for role in ROLES:
             cluster.admin.add_operator(NAMES[role], {"role": role, "token_sha256": token_digest(token(role))})
         yield cluster

@@ -7,6 +7,7 @@ const UNITS = [[86_400, "d"], [3_600, "h"], [60, "min"]];
 
 export const sum = (numbers) => numbers.reduce((total, one) => total + one, 0);
 export const number = known((value) => (value < 10 ? tenths : whole).format(value));
+export const rate = known((value) => (value > 0 && value < 0.05 ? "< 0.1" : number(value))); // rare is not never
 export const percent = known((share) => `${whole.format(100 * share)} %`);
 export const milliseconds = known((value) => `${number(value)} ms`);
 export const mebibytes = known((bytes) => `${number(bytes / 2 ** 20)} MiB`);

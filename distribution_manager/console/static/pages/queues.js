@@ -1,7 +1,8 @@
-// The list of queues. Invariant: the browser has one page of it, however many queues there are.
+// The list of queues, with those in trouble first.
+// Invariant: the browser has one page of it, however many queues there are.
 
 import { may, post } from "../api.js";
-import { counted, duration, number, sum } from "../format.js";
+import { counted, duration, number, rate, sum } from "../format.js";
 import { useActivity, useLive } from "../live.js";
 import { FormDialog, openDialog } from "../parts/dialogs.js";
 import { Facts, Field, Heading, Icon, Pager, Problem, queueLink, stateBadge, toneOf } from "../parts/elements.js";
@@ -29,8 +30,9 @@ export function Queues({ cluster }) {
   const { rank, search, page } = (lastView = view);
   const shown = useRef([]);
   const activity = useActivity(shown.current);
-  const list = useLive("queues", RANKS[rank] ? { queues: ranked(activity, RANKS[rank]).join() } : { search, page });
-  const { queues, matches = 0 } = list.value ?? {};
+  const which = RANKS[rank] ? { queues: ranked(activity, RANKS[rank]).join() } : { search, page };
+  const list = useLive("queues", { ...which, troubles: 1 });
+  const { queues, troubles, matches = 0 } = list.value ?? {};
   shown.current = queues?.map((queue) => queue.name);
   const total = (counter) => number(activity && sum(activity.managers.map((one) => one.per_second?.[counter] ?? 0)));
   const pages = Math.max(1, Math.ceil(matches / PAGE_ROWS));
@@ -44,12 +46,14 @@ export function Queues({ cluster }) {
     <//>
     <${Facts} kind="figures" of=${{
       Queues: number(cluster.queue_count),
+      "In trouble": inTrouble(troubles),
       "Sent per second": total("sent"),
       "Received per second": total("received"),
       "Deleted per second": total("deleted"),
-      "Failed requests per second": total("failed"),
+      "Failed requests/s": total("failed"),
     }} />
     <${Problem} error=${list.error} />
+    <${Troubles} of=${troubles} />
     <section class="card">
       <header>
         <input type="search" aria-label="Find a queue" placeholder="Find a queue" maxlength="80" value=${search}
@@ -69,23 +73,57 @@ export function Queues({ cluster }) {
     </section>`;
 }
 
+function inTrouble(troubles) {
+  const worst = troubles?.queues[0]?.trouble.state;
+  if (!worst) return number(troubles?.queues.length);
+  return html`<span class="toned ${toneOf(worst)}">${number(troubles.queues.length)}${troubles.more && "+"}</span>`;
+}
+
+// The most urgent one.
+function Troubles({ of }) {
+  const [first, ...others] = of?.queues ?? [];
+  return first && html`
+    <p class="note ${toneOf(first.trouble.state)}">
+      <strong>${first.name}</strong>: ${first.trouble.problem}
+      ${others.length > 0 && ` · ${counted(others.length, "more queue is", "more queues are")} in trouble`}
+    </p>`;
+}
+
+// A queue that cannot be used has a worse problem than its consumers.
+function state({ verdict, trouble, dead_letters, dead_letter_queue }) {
+  const availability = verdict?.state ?? "unknown";
+  const link = dead_letter_queue && (dead_letters > 0 || trouble?.state === "failing") && html`
+    <a href="#/queues/${encodeURIComponent(dead_letter_queue)}" title=${dead_letter_queue}>
+      ${dead_letters ? counted(dead_letters, "dead letter") : "Dead letters"}
+    </a>`;
+  return html`${stateBadge(trouble && availability !== "unavailable" ? trouble.state : availability)}${link}`;
+}
+
 function columns(cluster, activity) {
-  const rate = (counter) => ({ value: ({ name }) => ratesOf(activity, name)?.[counter], show: number, kind: "number" });
+  const now = (counter) => ({ value: ({ name }) => ratesOf(activity, name)?.[counter], show: number, kind: "number" });
+  const lately = (counter) => ({ value: (queue) => queue.per_second?.[counter], show: rate, kind: "number" });
   function place(name) {
     const { region, state } = cluster.node(name);
     return html`<span class="place ${toneOf(state)}">${region}${state !== "up" && " (away)"}</span>`;
   }
-  const shadows = (nodes, { shards }) => (shards > 1 ? "–" : nodes.toSorted().map(place));
+  function shadows(nodes, { shards }) {
+    if (shards > 1 || !nodes.length) return "–";
+    const away = nodes.toSorted().filter((node) => cluster.node(node).state !== "up");
+    const regions = nodes.map((node) => cluster.node(node).region).sort().join(", ");
+    return away.length ? away.map(place) : html`<span class="place good" title=${regions}>${nodes.length} up</span>`;
+  }
   return [
     { title: "Name", value: "name", show: queueLink, kind: "name" },
+    { title: "State", value: (queue) => queue, show: state },
     { title: "Messages", value: "depth", show: number, kind: "number" },
     { title: "In flight", value: "in_flight", show: number, kind: "number" },
     { title: "Oldest", value: oldest, kind: "number" },
-    { title: "Sent/s", ...rate("sent") },
-    { title: "Deleted/s", ...rate("deleted") },
+    { title: "Sent/s", ...now("sent") },
+    { title: "Deleted/s", ...now("deleted") },
+    { title: "Retries/s", ...lately("retried") },
+    { title: "Dead letters/s", ...lately("dead_letters") },
     { title: "Primary", value: "primary", show: (node, { shards }) => (shards > 1 ? `${shards} shards` : place(node)) },
     { title: "Shadows", value: "shadows", show: shadows, kind: "text muted" },
-    { title: "State", value: ({ verdict }) => verdict?.state ?? "unknown", show: stateBadge },
   ];
 }
 

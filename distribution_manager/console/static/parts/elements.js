@@ -7,9 +7,9 @@ const TONES = {
   good: ["up", "passed", "kept", "ok", "available"],
   warn: [
     "degraded", "draining", "without a manager", "inconclusive", "not shown", "silent", "delayed", "blocked", "full",
-    "unknown", "behind",
+    "unknown", "behind", "paused", "no-consumer",
   ],
-  bad: ["unreachable", "quarantined", "failed", "broken", "refused", "unavailable"],
+  bad: ["unreachable", "quarantined", "failed", "broken", "refused", "unavailable", "failing", "never-deleted"],
   info: ["running", "in-flight"],
 };
 export const toneOf = (state) => Object.keys(TONES).find((tone) => TONES[tone].includes(state)) ?? "plain";
