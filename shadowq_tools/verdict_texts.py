@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Final
 
 from shadowq.admin.status import EtcdState, VerdictRow, WithVerdicts
-from shadowq.admin.status import pause_text as pause_text  # noqa: PLC0414 - commands find all wordings here
 
 STATE_TEXTS: Final = {"unavailable": "cannot be used", "unknown": "may be unusable", "full": "cannot grow"}
 

@@ -67,7 +67,7 @@ QUEUES_ALIKE_MAX = 1_000
 """The status has so many queues that are well, and as many for each kind of trouble. It looks at all of them."""
 
 _CLUSTER_HANDLERS = (BalanceApi, DrainApi, GeographyApi, PromotionApi, UnlistedApi, UpgradeApi)
-_QUEUE_HANDLERS = (BridgeApi, LogApi, MessagesApi, ReplayApi, ShardsApi)
+_QUEUE_HANDLERS = (BridgeApi, LogApi, MessagesApi, PauseApi, ReplayApi, ShardsApi)
 
 Replicas = dict[str, dict[str, Inspection | None]]
 """By shard, and by node that has answered. None: it holds nothing of the shard."""
@@ -96,7 +96,7 @@ class AdminApi(Handlers):
         """Adds the check of roles, our handlers, and those of ``more``."""
         app.middlewares.append(self._authorize)
         regions = RegionsApi(self._context, self._processes, self._metrics.verdicts)
-        add_routes(app, self, self.operators, self._restored, regions, PauseApi(self._context, self.operators), *more)
+        add_routes(app, self, self.operators, self._restored, regions, *more)
         for kind in (*_CLUSTER_HANDLERS, *_QUEUE_HANDLERS):
             add_routes(app, kind(self._context))
 

@@ -12,6 +12,7 @@ import asyncio
 import logging
 import re
 import time
+from contextvars import ContextVar
 from typing import Final, NamedTuple
 
 import msgspec
@@ -62,6 +63,13 @@ class Caller(NamedTuple):
 
     operator: str
     role: Role
+
+    def __str__(self) -> str:
+        return f"operator {self.operator}" if self.operator else "a holder of the cluster's secret"
+
+
+CALLER: ContextVar[Caller] = ContextVar("caller")
+"""Of the request that a handler serves, by token or by a session of the console."""
 
 
 class _Granted(msgspec.Struct, omit_defaults=True):
@@ -127,6 +135,7 @@ class Operators:
             return refusal(503, outdated)
         if needed != "look" and not (route and self._is_routine(route, request, caller)):
             _audit(request, caller, body)
+        CALLER.set(caller)
         watching = asyncio.create_task(self._cut_off_when_removed(request, caller))
         try:
             return await _answer(request, handler)
@@ -232,9 +241,8 @@ def _audit(request: web.Request, caller: Caller, body: bytes) -> None:
         granted = " " + msgspec.json.encode(decode_json(body, _Granted)).decode(errors="replace")
     except ProtocolError:
         granted = ""
-    who = f"operator {caller.operator}" if caller.operator else "a holder of the cluster's secret"
     fields = {"operator": caller.operator, "client": request.remote}
-    audit_log.info("%s: %s%s", who, request.path_qs, excerpt(granted, AUDITED_CHARACTERS_MAX), extra=fields)
+    audit_log.info("%s: %s%s", caller, request.path_qs, excerpt(granted, AUDITED_CHARACTERS_MAX), extra=fields)
 
 
 def _shown(name: str, record: OperatorRecord) -> OperatorRow:

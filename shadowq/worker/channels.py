@@ -28,6 +28,7 @@ from shadowq.protocol.errors import ConfigError, ShadowQError
 from shadowq.text.text_files import read_key_bytes
 from shadowq.v1 import SERVICE
 from shadowq.v1 import tasks_pb2 as pb
+from shadowq.version import USER_AGENT
 from shadowq.worker.monkey_patching import refuse_gevent
 from shadowq.worker.tokens import GrpcTokens, Key
 
@@ -44,6 +45,7 @@ OPTIONS = {
     "grpc.max_reconnect_backoff_ms": 2_000,
     "grpc.use_local_subchannel_pool": 1,
     "grpc.enable_retries": 0,
+    "grpc.primary_user_agent": USER_AGENT,
 }
 """Keepalive only finds a single dead connection. Managers allow one ping a second, and none without a call."""
 

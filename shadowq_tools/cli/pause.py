@@ -8,9 +8,9 @@ from typing import Any
 
 from shadowq.admin import routes
 from shadowq.admin.queues import PauseQuery, QueuePause, UnpauseQuery
+from shadowq.admin.status import pause_text
 from shadowq_tools.cli.arguments import add_local_command, duration_s, print_result, whole_number
 from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
-from shadowq_tools.verdict_texts import pause_text
 
 
 def add_commands(commands: Any) -> None:

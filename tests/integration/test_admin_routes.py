@@ -24,7 +24,7 @@ from tests.releases import REPOSITORY, load_releases, python_of, unpack
 
 pytestmark = pytest.mark.cluster
 
-OPERATE = {"promote", "shards", "drain", "evacuate", "replay", "messages", "messages/send"}
+OPERATE = {"promote", "shards", "drain", "evacuate", "replay", "messages", "messages/send", "pause", "unpause"}
 READS = {"backup/catalog": "administer", "backup/copy": "administer", "recovery/export": "read"}
 
 

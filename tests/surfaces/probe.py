@@ -49,7 +49,7 @@ COMMANDS_WITH_JSON = (
     *("keys list", "upgrade", "operators add me --role read", "operators list", "shards orders", "policy orders"),
     *("messages send orders body", "messages list orders", "top --once", "drain r-three --undo"),
     *("rebalance --dry-run", "restored", "usage", "why orders", "doctor", "promote orders --to r-two"),
-    *("scrub", "encryption"),
+    *("scrub", "encryption", "consumers orders", "messages causes orders", "pause orders", "unpause orders"),
 )
 _VARYING_KEY = re.compile(rf"{'|'.join(REGIONS)}|[0-9a-f]{{16}}|^[0-9]|^orders$|\.fifo$")
 

@@ -109,13 +109,12 @@ class ConsumersApi(Handlers):
         return Judge(self._registry.window_s, self._absent_s, watched_s, self._queues.unix_ms)
 
     def _notices(self, reports: dict[str, OwnSigns | None]) -> list[str]:
+        watched_s, newest = min((report["watched_s"], name) for name, report in reports.items() if report)
         return [
-            f"{name} knows only the consumers of the last {report['watched_s']:.0f} s"
-            if report
-            else f"the consumers of {name} are missing: it does not answer, or runs an older release"
-            for name, report in sorted(reports.items())
-            if not report or report["watched_s"] < self._absent_s
-        ]
+            f"the consumers of {name} are missing: it does not answer, or runs an older release"
+            for name in sorted(reports)
+            if not reports[name]
+        ] + [f"{newest} knows only the consumers of the last {watched_s:.0f} s"] * (watched_s < self._absent_s)
 
     # --- what this manager knows -----------------------------------------------------------------------------------
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from hashlib import sha256
 
 from distribution_manager.access.principals import Principal
-from distribution_manager.admin.handlers import AdminContext, Handlers
-from distribution_manager.admin.operator_auth import Operators
+from distribution_manager.admin.handlers import Handlers
+from distribution_manager.admin.operator_auth import CALLER
 from distribution_manager.admin.route_dispatch import Call, Errors, RefusalError, handles
 from distribution_manager.core.metadata.queue_transactions import ShardConflictError
 from distribution_manager.core.queue_config.pause_attributes import PAUSE_REASON, PAUSED, PAUSED_UNTIL, pause_of
@@ -23,10 +23,6 @@ _ERRORS: Errors = {
 
 
 class PauseApi(Handlers):
-    def __init__(self, context: AdminContext, operators: Operators) -> None:
-        super().__init__(context)
-        self._operators = operators
-
     @handles(routes.PAUSE, _ERRORS)
     async def _pause(self, call: Call[PauseQuery]) -> QueuePause:
         query = call.query
@@ -41,11 +37,11 @@ class PauseApi(Handlers):
         return await self._set(call, {PAUSED: "false"} | ({} if rate is None else {"MaxRate": str(rate or "")}))
 
     async def _set(self, call: Call[PauseQuery] | Call[UnpauseQuery], attributes: dict[str, str]) -> QueuePause:
-        queue, caller = await self._queues.existing_queue(call.query["queue"]), self._operators.caller(call.request)
-        author = f"operator {caller.operator}" if caller and caller.operator else "a holder of the cluster's secret"
+        queue = await self._queues.existing_queue(call.query["queue"])
+        author = Principal("", str(CALLER.get()))  # the operation log shows it in place of an access key
         fingerprint = sha256(call.request.path_qs.encode(errors="replace")).digest()[:FINGERPRINT_BYTES]
         invocation = (fingerprint, FIRST_ATTEMPT) if call.query.get("job") else NO_INVOCATION
-        after = await self._queues.change_queue(queue, Principal("", author), attributes, invocation=invocation)
+        after = await self._queues.change_queue(queue, author, attributes, invocation=invocation)
         rate = after.attributes.get("MaxRate")
         pause = pause_of(after.attributes, self._queues.unix_ms)
         return {"queue": after.name, "pause": pause, "max_rate": int(rate) if rate else None}

@@ -23,8 +23,8 @@ const COLUMNS = [
   { title: "Deleted/s", value: "deleted_per_s", show: rate, kind: "number" },
 ];
 
-// `queue`: its name.
-export function Consumers({ queue }) {
+// `queue`: its name. A pause has its own note, at the top of the page.
+export function Consumers({ queue, paused }) {
   const found = useLive("consumers", { queue });
   const { consumers, trouble, notices, per_second: rates } = (!found.stale && found.value) || {};
   const tools = rates && html`
@@ -32,7 +32,7 @@ export function Consumers({ queue }) {
   return html`
     <${Card} title="Consumers" tools=${tools}>
       <${Problem} error=${found.error} />
-      ${trouble && html`
+      ${trouble && !paused && trouble.state !== "paused" && html`
         <p class="note ${toneOf(trouble.state)}">
           <strong>${capital(trouble.problem)}</strong><br />${trouble.remedy}
         </p>`}

@@ -12,10 +12,11 @@ const ENDS = [
   [86_400, "After 1 day"],
 ];
 
-export function PauseButton({ queue, changed }) {
+// `sources`: the queues whose dead letters it takes.
+export function PauseButton({ queue, sources, changed }) {
   const [dialog, icon, text] = queue.pause ? [ResumeQueue, Play, "Resume queue"] : [PauseQueue, Pause, "Pause queue"];
   return may("operate") && html`
-    <button onClick=${() => openDialog(html`<${dialog} queue=${queue} changed=${changed} />`)}>
+    <button onClick=${() => openDialog(html`<${dialog} ...${{ queue, sources, changed }} />`)}>
       <${Icon} of=${icon} />${text}
     </button>`;
 }
@@ -32,13 +33,13 @@ export function PauseNote({ queue: { name, pause }, rate, changed }) {
   const lift = () => post("unpause", { queue: name, max_rate: 0, job: randomHex(16) })
     .then(changed, (error) => tell(`The limit stays: ${error.message}`));
   return rate && html`
-    <p class="note info">
-      Consumers get at most ${counted(rate, "message")} per second (MaxRate).${" "}
-      ${may("operate") && html`<button class="link" onClick=${lift}>Remove the limit</button>`}
+    <p class="note info row">
+      Consumers get at most ${counted(rate, "message")} per second (MaxRate).
+      ${may("operate") && html`<button onClick=${lift}>Remove the limit</button>`}
     </p>`;
 }
 
-function PauseQueue({ queue: { name }, changed }) {
+function PauseQueue({ queue: { name }, sources, changed }) {
   const [job] = useState(() => randomHex(16));
   async function pause({ reason, seconds }) {
     await post("pause", { queue: name, job, reason, seconds: seconds || undefined });
@@ -48,6 +49,8 @@ function PauseQueue({ queue: { name }, changed }) {
   return html`
     <${FormDialog} title="Pause ${name}" verb="Pause" act=${pause}>
       <p>Consumers in all regions get no more messages, and can finish those that they have. Sends go on.</p>
+      ${sources.length > 0 && html`
+        <p class="note warn">This is a dead-letter queue. To stop the failures, pause ${sources.join(" or ")}.</p>`}
       <${Field} label="Reason" name="reason" maxlength="256" />
       <${Field} label="Ends" name="seconds" options=${ENDS} />
     <//>`;

@@ -8,6 +8,7 @@ import { FormDialog, openDialog } from "../parts/dialogs.js";
 import { Card, Facts, Field, Heading, Icon, Problem, Verdict, queueLink, stateBadge } from "../parts/elements.js";
 import { Table } from "../parts/table.js";
 import { ArrowLeftRight, Send, html, useState } from "../vendor/libraries.js";
+import { Consumers } from "./consumers.js";
 import { Messages, namedValue } from "./messages.js";
 import { Promote } from "./moves.js";
 import { PauseButton, PauseNote } from "./pause.js";
@@ -40,13 +41,16 @@ export function Queue({ cluster, name }) {
     queue.dead_letter_queue && [" · dead letters go to ", queueLink(queue.dead_letter_queue)],
   ];
   const sharded = queue.shards > 1;
+  const sources = settings.value?.dead_letter_sources ?? [];
+  const deadLetters = sources.length > 0;
+  const consumers = (settings.value || settings.error) && html`<${Consumers} queue=${name} paused=${queue.pause} />`;
   const regions = sharded
     ? cluster.regions.map((region) => region.name)
     : queue.shadows.map((node) => cluster.node(node).region).sort();
   const promote = () => openDialog(html`<${Promote} queue=${name} regions=${regions} shards=${queue.shards} />`);
   return html`
     <${Heading} title=${name} about=${about}>
-      <${PauseButton} queue=${queue} changed=${changed} />
+      <${PauseButton} queue=${queue} sources=${sources} changed=${changed} />
       ${may("operate") && queue.shadows.length > 0 && html`
         <button onClick=${promote}>
           <${Icon} of=${ArrowLeftRight} />Promote
@@ -66,8 +70,9 @@ export function Queue({ cluster, name }) {
       "Send latency": milliseconds(activity?.queues.find((one) => one.name === name)?.send_ms),
       ...(sharded ? { Shards: queue.shards } : { Primary: cluster.node(queue.primary).region }),
     }} />
-    <${Messages} queue=${name} sharded=${sharded} changes=${changes} changed=${changed}
-      deadLetters=${settings.value?.dead_letter_source_count > 0} />
+    ${!deadLetters && consumers}
+    <${Messages} queue=${name} sharded=${sharded} changes=${changes} changed=${changed} deadLetters=${deadLetters} />
+    ${deadLetters && consumers}
     <div class="pair">
       <${Card} title="Depth">
         <${Chart} samples=${depths}
