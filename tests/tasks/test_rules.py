@@ -36,7 +36,7 @@ def sqs(dev: ShadowQ) -> Iterator[Any]:
         yield client
 
 
-@pytest.mark.parametrize("page", ["tasks.md", "schedules-and-copies.md"])
+@pytest.mark.parametrize("page", ["tasks.md", "schedules-and-copies.md", "incidents.md"])
 def test_the_examples_of_the_page_run(sqs: Any, page: str) -> None:
     text = (Path(__file__).parents[2] / "docs" / page).read_text()
     examples = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
