@@ -33,7 +33,7 @@ FIFO_GROUPS = 1_000
 QUIET_SECONDS = 5.0
 FUNCTIONS = ("charge", "ship", "send_receipt")
 ERRORS = ("KeyError: 'order-{}'", "TimeoutError: no answer from 10.0.3.7 after {} ms", "ValueError: {} is no price")
-FRAME = '  File "/srv/shop/billing/payments.py", line 214, in charge\n    price = prices[order.wanted]\n'
+FRAME = '  File "docs/examples/shop/shop.py", line 214, in charge\n    price = prices[order.wanted]\n'
 
 
 def entry(number: int, options: argparse.Namespace) -> dict[str, Any]:
