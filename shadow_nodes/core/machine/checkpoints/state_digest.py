@@ -32,7 +32,14 @@ CONTENT_BYTES_READ_MAX = 64 * MIB
 """The node does nothing else while it computes a digest, and a whole queue could take minutes."""
 INDEX_ITEMS_READ_MAX = 2_000
 """Of each tree."""
-_FIELDS_OF_VERSION_4: dict[type, int] = {Content: 8, OutboxMessage: 10, Received: 11, Status: 12, TaskOptions: 10}
+_FIELDS_OF_VERSION_4: dict[type, int] = {
+    Content: 8,
+    OutboxMessage: 10,
+    Received: 11,
+    Settings: 17,
+    Status: 12,
+    TaskOptions: 10,
+}
 FORMER_FIELDS: dict[int, dict[type, int]] = {
     1: {Content: 7, MessageRow: 10, OutboxMessage: 7, Received: 8, Settings: 9},
     2: _FIELDS_OF_VERSION_4 | {Received: 9, Status: 11, Task: 22},
