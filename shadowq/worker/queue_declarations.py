@@ -2,9 +2,10 @@
 
 Model: a queue lists the hashes of its declarations, the current one last. Code whose hash comes earlier is *outdated*.
 Its restart during a deployment looks just like a rollback, so a rollback has to say what it is.
-Before the hashes stands a *note* of the limits that the current declaration has. Other values are an operator's.
+The list begins with the note HASH:MAX_IN_FLIGHT:MAX_RATE, which has the limits that the current code declares. A limit
+with another value was set by an operator.
 Invariant: only a starting worker changes a queue that exists, and only what code can declare. An outdated one only
-adds the names of its functions. A limit changes only when the code changes it.
+adds the names of its functions. An operator's limit stays until the code changes that limit.
 """
 
 from __future__ import annotations
@@ -60,11 +61,11 @@ class Declaration:
         present, own = await self._present(client), self._hash
         history = [one for one in names_in(present, DECLARATIONS) if ":" not in one]
         changes = self._changes(present)
-        for name in () if force else changes.keys() & self._unchanged_limits(present):
+        for name in () if force else (changes.keys() & present).intersection(self._unchanged_limits(present)):
             text = (
                 "queue %s keeps the %s that an operator has set: %s. To reset it: shadowq worker MODULE:NAME --declare"
             )
-            log.warning(text, self.queue, name, present.get(name, "none"))
+            log.warning(text, self.queue, name, present[name])
             del changes[name]
         if self.is_outdated(present) and not force:
             text = "queue %s keeps the %s of newer code. To roll back, run: shadowq worker MODULE:NAME --declare"

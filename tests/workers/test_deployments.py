@@ -52,6 +52,9 @@ async def test_an_operator_s_limits_and_pause_outlive_restarts_and_deploys(decla
         for function in ("first", "second", "first", "third"):
             assert await after(release(function, declared)) == ["1", "2", "true"]
         assert "keeps the MaxRate that an operator has set: 1" in caplog.text
+        await client.set_attributes("q", MaxRate=None)
+        assert await after(release("third", declared)) == [declared and "500", "2", "true"]
+        await client.set_attributes("q", MaxRate=1)
         assert await after(release("third", 70)) == ["70", "2", "true"]
         assert await after(release("fourth", None)) == [None, "2", "true"]
         assert await after(release("fourth", None), force=True) == [None, None, "true"]
