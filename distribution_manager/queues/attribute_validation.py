@@ -17,7 +17,12 @@ from distribution_manager.access.policy import read_policy
 from distribution_manager.access.policy_conditions import PolicyError
 from distribution_manager.config import NAME_PATTERN
 from distribution_manager.core.cluster.records import QueueMetadata
-from distribution_manager.core.queue_config.pause_attributes import PAUSE_ATTRIBUTES, PAUSE_SETTINGS
+from distribution_manager.core.queue_config.pause_attributes import (
+    PAUSE_ATTRIBUTES,
+    PAUSE_SETTINGS,
+    PAUSED_AT,
+    PAUSED_BY,
+)
 from distribution_manager.core.queue_config.queue_attributes import (
     ALLOWED_REGIONS,
     FAILBACK,
@@ -105,6 +110,8 @@ REMOVABLE = (
 )
 """Attributes that an empty value removes."""
 SETTABLE = frozenset(NUMBERS) | frozenset(CHOICES) | REMOVABLE | frozenset(PAUSE_SETTINGS)
+IGNORED = frozenset({PAUSED_AT, PAUSED_BY})
+"""A program that copies a queue's attributes must not fail just because the queue is paused."""
 FIFO_ONLY = frozenset({"ContentBasedDeduplication", "DeduplicationScope", "FifoQueue", "FifoThroughputLimit"})
 COUNTS = frozenset(
     {"ApproximateNumberOfMessages", "ApproximateNumberOfMessagesDelayed", "ApproximateNumberOfMessagesNotVisible"}
@@ -123,7 +130,7 @@ def check_attributes(given: Mapping[str, str], *, fifo: bool) -> dict[str, str]:
     """
     _check_names(given)
     result: dict[str, str] = {}
-    for name, value in given.items():
+    for name, value in ((name, value) for name, value in given.items() if name not in IGNORED):
         if is_task_attribute(name):
             result[name] = value and task_attribute_validation.check_value(name, value)
             continue

@@ -25,7 +25,7 @@ from shadowq.protocol import versions
 
 REASON_CHARACTERS_MAX = 256
 PAUSE_DAYS_MAX = 366
-"""Of a pause that has an end. A later end is more likely a mistake, such as milliseconds for seconds."""
+"""A pause's end may be at most this far ahead. A later one is probably a mistake."""
 
 
 def check_value(name: str, text: str) -> str:
@@ -46,10 +46,10 @@ def check_value(name: str, text: str) -> str:
     raise InvalidAttributeError(name, "Must be Unix time in seconds, or a time with a zone: 2026-01-31T12:00:00Z.")
 
 
-def whole_pause(
+def implied_by_pause(
     changes: Mapping[str, str | None], principal: Principal | None, unix_ms: int, version: int
 ) -> dict[str, str | None]:
-    """What to add to these changes. Setting Paused replaces the whole pause. Raises InvalidAttributeError."""
+    """Returns what to add to these changes. Setting Paused replaces the whole pause. Raises InvalidAttributeError."""
     if PAUSED in changes and not changes[PAUSED]:
         return dict.fromkeys(PAUSE_ATTRIBUTES)
     if version < versions.PAUSES and any(map(changes.get, PAUSE_SETTINGS)):

@@ -18,7 +18,6 @@ import msgspec
 from distribution_manager.access.principals import INTERNAL
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.metadata.redrive_tasks import CANCELLED, CANCELLING, COMPLETED, FAILED, RedriveTask
-from distribution_manager.core.queue_config.pause_attributes import pause_of
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.queues.errors import NoSuchQueueError
 from distribution_manager.queues.service import QueueService
@@ -199,8 +198,7 @@ class _RedriveRun:
         if self._empty_rounds < 2:
             return False
         summaries = await self._queues.summarize_all(self._queue)
-        is_paused = pause_of(self._queue.attributes, self._queues.unix_ms) is not None
-        waiting = (shard for shard, one in summaries.items() if one.ready or (is_paused and one.blocked))
+        waiting = (shard for shard, one in summaries.items() if one.ready or (one.paused and one.blocked))
         if any(map(self._left.get, waiting)) and not self._task.destination:
             await self._end(FAILED, SOURCE_UNKNOWN)
         else:

@@ -27,8 +27,7 @@ from distribution_manager.core.queue_config.pause_attributes import PAUSE_SETTIN
 from distribution_manager.core.queue_config.queue_attributes import (
     ALLOWED_REGIONS,
     SHADOW_FACTOR,
-    TAGS,
-    configures,
+    configure_commands,
     redrive_allows,
     redrive_policy,
     region_names,
@@ -36,6 +35,7 @@ from distribution_manager.core.queue_config.queue_attributes import (
 from distribution_manager.core.queue_config.schedule_attributes import schedules_of
 from distribution_manager.core.queue_config.shard_layout import SHARD_ATTRIBUTES, conflict
 from distribution_manager.queues.attribute_validation import (
+    PLACES,
     check_attributes,
     check_changed_placement,
     check_placement,
@@ -54,11 +54,11 @@ from distribution_manager.queues.errors import (
 from distribution_manager.queues.etcd_procedures import Procedure
 from distribution_manager.queues.message_calls import NO_CONDITIONS, MessageCalls
 from distribution_manager.queues.option_validation import NEEDS_UPGRADE
-from distribution_manager.queues.pause_validation import author, check_is_paused, whole_pause
+from distribution_manager.queues.pause_validation import author, check_is_paused, implied_by_pause
 from distribution_manager.queues.record_limits import check_growth
 from distribution_manager.queues.retry_headers import NO_INVOCATION, Invocation
 from distribution_manager.queues.shard_calls import together
-from distribution_manager.queues.tags import attributes_in, attributes_without, check_tags, is_own_tag
+from distribution_manager.queues.tags import attributes_in, attributes_without, check_tags, is_own_tag, with_pause_tags
 from distribution_manager.queues.task_checks import Asker
 from distribution_manager.queues.text_validation import is_queue_name
 from shadowq.protocol import versions
@@ -93,7 +93,7 @@ class QueueService(MessageCalls):
         given = check_attributes(attributes, fifo=name.endswith(".fifo"))
         given = {key: value for key, value in given.items() if value or key == PAUSED}
         given = attributes_in(tags) | given
-        pause = whole_pause(given, asker and asker[0], self.unix_ms, self._cluster.version)
+        pause = implied_by_pause(given, asker and asker[0], self.unix_ms, self._cluster.version)
         check_is_paused(given, {}, self.unix_ms)
         wanted_attributes = {key: value for key, value in (given | pause).items() if value}
         check_throughput(wanted_attributes)
@@ -210,10 +210,10 @@ class QueueService(MessageCalls):
         given.pop("FifoQueue", None)  # it is part of the name, and never changes
         set_tags = {key: value for key, value in tags.items() if value is not None}
         check_tags(set_tags)
-        given = attributes_in(set_tags) | given
+        given = attributes_in(with_pause_tags(tags, queue.tags)) | given
         removed_tags = [key for key, value in tags.items() if value is None]
         changes = {**attributes_without(removed_tags, queue.tags), **given, **implied_by(given, queue.attributes)}
-        changes |= whole_pause(changes, principal, self.unix_ms, self._cluster.version)
+        changes |= implied_by_pause(changes, principal, self.unix_ms, self._cluster.version)
         if not self.driver.is_unavailable(queue.home):  # etcd takes tags and policies in an outage
             await self._fence(queue, queue.home, invocation, principal)
         if not changes and not tags:
@@ -226,7 +226,7 @@ class QueueService(MessageCalls):
         self._check_policy(queue.name, changes.get("Policy"))
         await self._task_checks.attributes(queue.name, queue.attributes, changes, asker)
         await self._check_dead_letter_queue(queue.name, given.get("RedrivePolicy", ""))
-        if given.keys() & TAGS.values():
+        if given.keys() & {SHADOW_FACTOR, *PLACES}:
             check_changed_placement(queue, given, self.regions())
         grows = (
             self._cluster.version >= versions.GROWING_SHADOW_FACTOR
@@ -269,7 +269,7 @@ class QueueService(MessageCalls):
                 pause = pause_of(after.attributes, now_ms)
                 audit_log.info("%s has %s queue %s", author(principal), "paused" if pause else "resumed", queue.name)
         if changes or factor is not None:
-            commands = configures(after, self._cluster.version)
+            commands = configure_commands(after, self._cluster.version)
             await together(self.execute(after, shard, one, principal) for shard, one in commands.items())
         return after
 

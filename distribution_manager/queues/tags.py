@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from distribution_manager.core.queue_config import queue_attributes as meaning
+from distribution_manager.core.queue_config.pause_attributes import PAUSE_SETTINGS
 from distribution_manager.queues.attribute_validation import check_attributes
 from distribution_manager.queues.errors import InvalidAttributeError, InvalidTagError
 from distribution_manager.queues.text_validation import find_invalid_character
@@ -61,6 +62,13 @@ def attributes_in(tags: Mapping[str, str]) -> dict[str, str]:
             except InvalidAttributeError as error:
                 raise InvalidTagError(f"Invalid value for the tag {tag}: {error}") from error
     return found
+
+
+def with_pause_tags(changes: Mapping[str, str | None], before: Mapping[str, str]) -> dict[str, str]:
+    """The tags that these changes set. Tools send only those that differ, so the tags of a pause count together."""
+    is_pause = any(meaning.TAGS.get(key.lower()) in PAUSE_SETTINGS and value for key, value in changes.items())
+    kept = {key: value for key, value in before.items() if is_pause and meaning.TAGS.get(key.lower()) in PAUSE_SETTINGS}
+    return {key: value for key, value in {**kept, **changes}.items() if value is not None}
 
 
 def attributes_without(tags: Collection[str], before: Collection[str] = ()) -> dict[str, str | None]:

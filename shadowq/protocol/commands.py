@@ -842,10 +842,12 @@ class Summary(Value, frozen=True):
     """What the ``held`` messages count against a size in bytes."""
     has_bars: bool = False
     """ListBars may find some. Release 0.3 says so only with a layout."""
+    paused: bool = False
+    """Then no message is ready, and no send makes one so."""
 
     @property
     def blocked(self) -> int:
-        """Messages that wait behind others of their FIFO group, or for a limit."""
+        """Messages that wait behind others of their FIFO group, for a limit, or for the end of a pause."""
         return max(0, self.held - self.ready - self.in_flight - self.delayed)
 
 

@@ -10,7 +10,7 @@ from distribution_manager.core.cluster.records import QueueMetadata, UnreadableV
 from distribution_manager.core.metadata import queue_transactions
 from distribution_manager.core.placement.placement import NotEnoughRegionsError, placements
 from distribution_manager.core.placement.queue_preferences import preferences_of
-from distribution_manager.core.queue_config.queue_attributes import configures
+from distribution_manager.core.queue_config.queue_attributes import configure_commands
 from distribution_manager.core.routing.request import Request
 from shadowq.protocol.commands import Batch, Command, Refused, Result, Seal, Summary
 from shadowq.protocol.ids import SESSION_BITS
@@ -136,7 +136,7 @@ class Backend:
 
         def changed(status: str, value: Any) -> None:
             if status == "ok":
-                self._submit(value, op, configures(value, self.process.core.env.version)[value.home], 0, answer)
+                self._submit(value, op, configure_commands(value, self.process.core.env.version)[value.home], 0, answer)
             else:
                 answer(status, None)
 

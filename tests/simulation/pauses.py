@@ -14,7 +14,7 @@ from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.metadata import queue_transactions
 from distribution_manager.core.queue_config.pause_attributes import PAUSE_ATTRIBUTES, PAUSED, PAUSED_UNTIL
-from distribution_manager.core.queue_config.queue_attributes import configures
+from distribution_manager.core.queue_config.queue_attributes import configure_commands
 from distribution_manager.core.shard.sequencer import UNIX_STEP_MS
 from shadowq.protocol import versions
 from tests.cluster.loop import MS, SECOND
@@ -126,7 +126,7 @@ def _change(backend: Backend, name: str, op: Op, changes: dict[str, str | None],
         )
 
     def in_logs(after: QueueMetadata) -> None:
-        commands, done = configures(after, process.core.env.version), []
+        commands, done = configure_commands(after, process.core.env.version), []
 
         def configured(_: Any) -> None:
             done.append(True)

@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 import pytest
 from botocore.exceptions import ClientError
 
+from distribution_manager.queues.service import QueueService
 from tests.tasks.client import Queue, bodies
 from tests.tasks.test_rules import dev, sqs  # noqa: F401
 from tests.waiting import wait_for
@@ -101,8 +102,9 @@ def test_a_pause_tells_who_why_and_until_when(sqs):
     }
     queue.set(PausedUntil="", VisibilityTimeout=5)
     assert pause_of(queue).keys() == {"Paused", "PauseReason", "PausedBy", "PausedAt"}
-    queue.set(Paused=True)
+    queue.set(Paused=True, PausedBy="somebody else", PausedAt="x")
     assert pause_of(queue).keys() == {"Paused", "PausedBy", "PausedAt"}
+    assert queue.get("PausedBy") == "a client without a key"
 
 
 def test_a_pause_after_one_that_has_ended_has_no_end(dev, sqs):
@@ -113,6 +115,23 @@ def test_a_pause_after_one_that_has_ended_has_no_end(dev, sqs):
         queue.set(PausedUntil=int(time.time()) + 600)
     queue.set(Paused=True)
     assert queue.receive() == []
+
+
+def test_removing_the_end_of_a_pause_that_has_ended_does_not_renew_it(dev, sqs):
+    queue = Queue(sqs, Paused=True, PausedUntil=int(time.time()) + 60)
+    queue.send("x")
+    dev.advance(100)
+    queue.set(PausedUntil="")
+    assert (bodies(queue.receive()), pause_of(queue)) == (["x"], {})
+
+
+def test_a_pause_by_its_tag_alone_gets_the_end_that_the_other_tags_name(sqs):
+    queue, until = Queue(sqs), str(int(time.time()) + 600)
+    sqs.tag_queue(QueueUrl=queue.url, Tags={"shadowq:paused": "false", "shadowq:paused-until": until})
+    sqs.tag_queue(QueueUrl=queue.url, Tags={"shadowq:pause-reason": "soon"})
+    assert pause_of(queue) == {}
+    sqs.tag_queue(QueueUrl=queue.url, Tags={"shadowq:paused": "true"})
+    assert (queue.get("PausedUntil"), queue.get("PauseReason")) == (until, "soon")
 
 
 def test_declaring_a_queue_again_leaves_its_pause(dev, sqs):
@@ -146,7 +165,6 @@ def test_a_tag_pauses_a_queue(sqs):
         ({"Paused": True, "PausedUntil": "9999-01-01T00:00:00Z"}, "at most 366 days"),
         ({"Paused": True, "PausedUntil": "1800000000000"}, "Unix time in seconds"),
         ({"Paused": True, "PausedUntil": "2031-01-01T00:00:00"}, "with a zone"),
-        ({"Paused": True, "PausedBy": "somebody else"}, "Unknown Attribute PausedBy"),
         ({"MaxRate": 0}, "set Paused to true"),
     ],
 )
@@ -156,6 +174,14 @@ def test_bad_values_change_nothing(sqs, attributes, error):
         with pytest.raises(ClientError, match=error):
             call(**attributes)
     assert pause_of(queue) == {}
+
+
+def test_a_queue_whose_preferred_region_is_gone_can_be_paused(dev, sqs, monkeypatch):
+    monkeypatch.setattr(QueueService, "regions", lambda _: {"gone"})
+    queue = Queue(sqs, PreferredPrimaryRegion="gone")
+    monkeypatch.undo()
+    queue.set(Paused=True, MaxRate=5)
+    assert queue.get("Paused") == "true"
 
 
 def test_a_pause_needs_the_upgrade(dev, sqs):

@@ -244,7 +244,7 @@ class QueueMetrics:
                 outbox.add(queue, summary.outbox)
                 stalled.add(queue, leader.housekeeping.outbox_stalled_ms() / 1000)
             ages.add(queue, leader.summaries.oldest_age_ms() / 1000)
-            if _is_paused(leader):
+            if summary.paused:
                 paused.add(queue, leader.summaries.oldest_age_ms() / leader.configuration.settings.retention_ms)
             dead_letters.add(queue, summary.dead_letters)
             sent.add(queue, owner.traffic.messages_total)
@@ -293,12 +293,8 @@ class QueueMetrics:
 def _importance(leader: Leader, owner: ShardOwner) -> int:
     """Paused queues with messages come first. Then the longest wait decides, and then the messages that were sent."""
     waited_ms = max(leader.summaries.oldest_age_ms(), leader.housekeeping.outbox_stalled_ms())
-    return _rank(NO_END_MS if waited_ms and _is_paused(leader) else waited_ms, owner.traffic.messages_total)
-
-
-def _is_paused(leader: Leader) -> bool:
-    pause = leader.configuration.settings.pause
-    return pause is not None and leader.unix_ms < pause.until_unix_ms
+    is_paused = leader.summary is not None and leader.summary.paused
+    return _rank(NO_END_MS if waited_ms and is_paused else waited_ms, owner.traffic.messages_total)
 
 
 def _rank(first: int, second: int) -> int:

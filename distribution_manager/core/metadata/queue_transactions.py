@@ -30,6 +30,7 @@ from distribution_manager.core.cluster.records import (
     tombstone_key,
 )
 from distribution_manager.core.cluster.transactions import ABSENT, Compare, Outcome, Put, Remove, Transaction
+from distribution_manager.core.queue_config.pause_attributes import PAUSE_ATTRIBUTES, without_ended_pause
 from distribution_manager.core.queue_config.queue_attributes import decode_queue, differing_attribute
 from distribution_manager.core.queue_config.shard_layout import conflict
 from shadowq.protocol.errors import RejectedError
@@ -165,6 +166,8 @@ def change_queue(
         for name, value in provided.items():
             if before.attributes.get(name) != value:
                 raise ChangedMeanwhileError(name)
+        if PAUSE_ATTRIBUTES.intersection(attributes):  # removing the end of a pause that has ended must not renew it
+            before = msgspec.structs.replace(before, attributes=without_ended_pause(before.attributes, now_ms))
         after = msgspec.structs.replace(
             changed(before, attributes, tags),
             shadow_factor=before.shadow_factor if shadow_factor is None else shadow_factor,

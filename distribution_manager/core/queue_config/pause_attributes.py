@@ -16,7 +16,7 @@ PAUSE_REASON = "PauseReason"
 PAUSED_UNTIL = "PausedUntil"
 PAUSED_BY = "PausedBy"
 PAUSED_AT = "PausedAt"
-"""Managers set this one and the one before. Times are in Unix seconds."""
+"""Managers set PausedBy and PausedAt; clients cannot. Times are in Unix seconds."""
 PAUSE_SETTINGS = (PAUSED, PAUSE_REASON, PAUSED_UNTIL)
 PAUSE_ATTRIBUTES = frozenset({*PAUSE_SETTINGS, PAUSED_BY, PAUSED_AT})
 PAUSE_TIMES = (PAUSED_UNTIL, PAUSED_AT)
@@ -28,7 +28,7 @@ def is_time(text: str) -> bool:
 
 
 def pause_for_log(attributes: Mapping[str, str]) -> Pause | None:
-    """Also after its end: only the shard's own time decides that."""
+    """Returns the pause even if it has ended, because each shard judges the end by its own clock."""
     pause = pause_of(attributes, -1)
     return pause and Pause(NO_END_MS if pause["until_ms"] is None else pause["until_ms"], pause["by"], pause["reason"])
 

@@ -234,11 +234,10 @@ def settings_of(metadata: QueueMetadata, shard: ShardKey = "") -> Settings:
     return msgspec.structs.replace(settings, schedules=here)
 
 
-def configures(metadata: QueueMetadata, cluster_version: int) -> dict[ShardKey, Configure]:
-    """What puts a change in force, for each shard that may hold messages.
+def configure_commands(metadata: QueueMetadata, cluster_version: int) -> dict[ShardKey, Configure]:
+    """Returns the command that puts a change in force, for each shard that may hold messages.
 
-    With the record in its log, a shard ignores older settings. So an owner that has not heard of a pause, or a
-    change that the pause has overtaken, cannot undo it. A shard that opens later does so by a newer record.
+    It has the queue's record, so that older settings cannot undo it: see "Pauses" in docs/design/operations.md.
     """
     has_record = cluster_version >= versions.PAUSES
     return {

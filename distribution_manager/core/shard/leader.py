@@ -163,6 +163,8 @@ class Leader:
     def _sequence(self) -> None:
         for seq, commands in self._sequencer.sequence(self.replication, may_be_sealed=not self.serving):
             self._receives.sequenced(seq, commands)
+            if seq <= self._sequencer.only_messages_after:
+                self.configuration.sequenced(commands)
 
     def name_owner(self) -> None:
         """Until etcd does, a hint tells other managers who serves the shard."""

@@ -14,7 +14,7 @@ from distribution_manager.core.queue_config.shard_layout import record_for_log
 from distribution_manager.core.shard.schedule_runs import ScheduleRuns
 from distribution_manager.core.shard.sequencer import Sequencer
 from shadowq.protocol import versions
-from shadowq.protocol.commands import NO_QUEUE_RECORD, Configure, QueueRecord, ShardKey, Upgrade
+from shadowq.protocol.commands import NO_QUEUE_RECORD, Command, Configure, QueueRecord, ShardKey, Upgrade
 
 
 class LoggedConfiguration:
@@ -54,6 +54,12 @@ class LoggedConfiguration:
             self.schedule_runs = ScheduleRuns(self._sequencer, metadata) if settings.schedules else None
             self._sequencer.add(Configure(settings, queue))
             env.flush_soon(shard)
+
+    def sequenced(self, commands: list[Command]) -> None:
+        """A client's change brings its record into the log, perhaps before this manager has heard of it."""
+        for command in commands:
+            if type(command) is Configure:
+                self._logged_queue_version = max(self._logged_queue_version, command.queue.version)
 
     @property
     def is_outdated(self) -> bool:

@@ -83,6 +83,7 @@ class WaitingReceives:
                 change, changes_any = change + one, True
         if changes_any:
             self._under_way.append((seq, change))
+            change = min(change, 0) if self.summary is not None and self.summary.paused else change
             self.estimate = self.estimate + change if self._sends_may_block or self.estimate > -change else 0
 
     def learn(self, summary: Summary) -> None:
@@ -94,7 +95,9 @@ class WaitingReceives:
             self._under_way.popleft()
         estimate = summary.ready
         may_block = self._sends_may_block = summary.held > summary.ready + summary.in_flight
-        for _, change in self._under_way:  # a receive that finds too few takes nothing from later sends
+        for _, change in (
+            () if summary.paused else self._under_way
+        ):  # a receive that finds too few takes nothing from later sends
             estimate = estimate + change if may_block or estimate > -change else 0
         self.estimate = estimate
 
@@ -118,7 +121,8 @@ class WaitingReceives:
             return []
         self.estimate = self.expected(now_ms)
         admitted = []
-        expected, summary = self.estimate - promised, self.summary
+        summary = self.summary
+        expected = self.estimate - (max(promised, 0) if summary.paused else promised)
         while expected > 0 and self.parked:
             _, (request, _) = self.parked.popitem(last=False)
             if request.finished:

@@ -411,7 +411,7 @@ class Machine:
             summary = replace(summary, acknowledges_first=not may_refuse)
         if settings.pause is not None and (end_ms := state.pause_end_ms) > now_ms:
             ends = (summary.next_ready_ms, 0 if settings.pause.until_unix_ms == NO_END_MS else end_ms)
-            return replace(summary, ready=0, next_ready_ms=min(filter(None, ends), default=0))
+            return replace(summary, ready=0, next_ready_ms=min(filter(None, ends), default=0), paused=True)
         if settings.fifo and summary.in_flight >= receiving.in_flight_max_fifo(state):
             return replace(summary, ready=0)
         return summary

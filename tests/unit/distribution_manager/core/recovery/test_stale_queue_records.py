@@ -7,8 +7,9 @@ import pytest
 
 from distribution_manager.core.cluster.records import QueueMetadata, encode_record, meta_key
 from distribution_manager.core.events import QueueRecordRestored
-from distribution_manager.core.queue_config.queue_attributes import decode_queue
+from distribution_manager.core.queue_config.queue_attributes import configure_commands, decode_queue
 from shadowq.protocol.commands import Content, Send
+from shadowq.protocol.versions import NEWEST
 from tests.cluster.cluster import QUEUE_ID, SHARD
 from tests.cluster.virtual_cluster import World
 
@@ -54,6 +55,18 @@ def test_a_restored_etcd_does_not_make_messages_expire(managers_restart: bool) -
     assert (stored(world).attributes, stored(world).version) == ({"MessageRetentionPeriod": "3600"}, 4)
     events = [event for manager in world.managers.values() for event in manager.events]
     assert events.count(QueueRecordRestored(QUEUE_ID)) == 1
+
+
+def test_a_pause_that_the_owner_has_never_heard_of_comes_back_into_a_restored_etcd() -> None:
+    world = World(managers=2)
+    world.ask(Send([Content("x")]))
+    world.run(1_000)
+    backup = world.etcd.backup()
+    paused = msgspec.structs.replace(world.queue, attributes={"Paused": "true"}, version=world.queue.version + 1)
+    world.ask(configure_commands(paused, NEWEST)[SHARD])
+    world.etcd.restore(backup)
+    world.run(20_000)
+    assert stored(world).attributes == paused.attributes
 
 
 def test_neither_a_wrong_clock_nor_a_longer_retention_makes_a_former_record_count() -> None:
