@@ -5,7 +5,7 @@ Managers remember nothing in between. So any manager can do the next step, and t
 The cursor goes through the shards one after the other. The first step of an act changes nothing: it notes in the
 cursor where each shard ends. So no repeated or late step reaches a message that has arrived since.
 Causes are worked out here, from the contents of all messages. Such a *scan* goes by small pages, and rests after each.
-An act with a rate waits after each page until that has had its time, so the rate holds whoever does the next step.
+With a rate, an act sleeps after each page for as long as its messages may take. So the rate holds across managers.
 Invariant: a step may be repeated. Each message is acted on once all the same: a copy by its key, which the target
 remembers for the job; a release likewise; the other acts by their nature (machine/tasks/operator_repairs.py).
 """
@@ -51,7 +51,7 @@ SCAN_STEP_SECONDS = STEP_SECONDS / 2
 SCAN_PAGE_MESSAGES = 100
 """Node and manager each work on a page without a break. The node also bounds its bytes."""
 SCAN_REST_SECONDS_MAX = 0.05
-"""A scan rests for as long as the page took. Beyond this time, that was the way to a distant replica."""
+"""A scan rests as long as its last page took, up to this limit. Any longer time was network delay, not work."""
 PACED_PAGES_PER_SECOND = 10
 
 Verb = Literal["copy", "delete", "move", "redrive", "release"]

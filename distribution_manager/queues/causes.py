@@ -1,7 +1,7 @@
 """Why a message has failed: its source, its function and its error.
 
-Model: messages have the same *cause* if these three differ only in the ids and numbers of the error. Managers work it
-out from a message's content, so nodes of any release will do.
+Model: messages have the same *cause* if these three differ only in the error's ids, numbers and quoted input.
+Managers work it out from a message's content, so nodes of any release will do.
 Invariant: senders control all that is read here. Nothing raises, and the work is linear in the message's size.
 """
 
@@ -39,6 +39,16 @@ _ID = re.compile(
     """,
     re.VERBOSE | re.IGNORECASE,
 )
+_STATUS = re.compile(
+    r"""( \b (?: (?:status|status_code|code|HTTP|HTTP[ ]Error) [\s:=]{1,3} [1-5]\d\d | errno[ ]\d{1,3} ) (?![.,-]?\w)
+        | \b [45]\d\d [ ] (?:Client|Server) [ ] Error )""",
+    re.VERBOSE | re.IGNORECASE,
+)
+"""A status or an error number tells a passing failure from a lasting one."""
+_QUOTED = re.compile(r"""(?<!\w)(?:'[^']*+'|"[^"]*+")""")
+_QUOTES_CODE = re.compile(r"(Key|Attribute|Name|Type|Import|ModuleNotFound|UnboundLocal|Validation)Error")
+"""These exceptions quote names from the program. Others mostly quote its input."""
+_PYDANTIC_INPUT = re.compile(r"(?<=input_value=).*?(?=, input_type=|$)", re.MULTILINE)
 _RUN_OF_IDS = re.compile(r"(?:(?<!\w)-)?#(?:[-+.,:] ?-?#)*")
 _DJANGO_CALL = re.compile(r'\{"id":"[^"]*","path":("[^"]*"),"args":\[')
 """How ``Call.body`` in shadowq/contrib/django/records.py begins."""
@@ -89,7 +99,8 @@ def cause_of(found: Found, by: str = "") -> Cause:
     named, value = attributes.get(FUNCTION), attributes.get(by)
     function = named if isinstance(named, str) else _function_in(found.message.content.body)
     pattern = pattern_of(error)
-    key = msgspec.msgpack.encode((found.message.source, function, pattern, by, value))
+    raised_at = "" if ":" in error else traceback[-ERROR_CHARACTERS_MAX:].rpartition(", in ")[2]  # as of a bare assert
+    key = msgspec.msgpack.encode((found.message.source, function, pattern, raised_at, by, value))
     text = b64encode(value).decode() if isinstance(value, bytes) else value
     return Cause(
         blake2b(key, digest_size=ID_BYTES).hexdigest(),
@@ -103,9 +114,13 @@ def cause_of(found: Found, by: str = "") -> Cause:
 
 
 def pattern_of(error: str) -> str:
-    """With # for each id and number. The class of an exception stays as it is, such as ``Http404``."""
+    """Replaces ids, numbers and quoted input by #. The exception's class stays as it is, such as ``Http404``."""
     kept = found[0] if (found := _EXCEPTION_CLASS.match(error)) else ""
-    return kept + _RUN_OF_IDS.sub("#", _ID.sub("#", _DEPENDENCY.sub("#", error[len(kept) :])))
+    text = _PYDANTIC_INPUT.sub("#", _DEPENDENCY.sub("#", error[len(kept) :]))
+    parts = _STATUS.split(text if _QUOTES_CODE.search(kept) else _QUOTED.sub("'#'", text))
+    return kept + "".join(
+        one if place % 2 else _RUN_OF_IDS.sub("#", _ID.sub("#", one)) for place, one in enumerate(parts)
+    )
 
 
 def shortened(text: str, characters_max: int) -> str:

@@ -6,7 +6,7 @@ from typing import Annotated, Final, Literal, Required, TypedDict
 import msgspec
 
 GROUPS_KEPT_MAX: Final = 1_000
-"""By a client. The console has the same bound, in pages/causes.js."""
+"""A client keeps at most this many groups. The console has the same bound, in pages/causes.js."""
 
 AttributeName = Annotated[str, msgspec.Meta(max_length=256)]
 

@@ -59,6 +59,10 @@ class ClusterBusyError(ClusterError):
     """The cluster is overloaded. No other manager was asked: back off, and repeat the request."""
 
 
+class RoleError(ClusterError):
+    """The operator's role does not allow the request."""
+
+
 class _UnavailableError(AttemptError):
     """This manager cannot answer, but another one may. ``reason`` is the manager's own, or "" if it is unreachable."""
 
@@ -426,7 +430,7 @@ class AdminClient:
                 if asks_to_back_off(response.status, response.getheader("Retry-After")):
                     raise ClusterBusyError(reason)
                 if response.status < http.HTTPStatus.INTERNAL_SERVER_ERROR:
-                    raise ClusterError(reason)
+                    raise (RoleError if response.status == http.HTTPStatus.FORBIDDEN else ClusterError)(reason)
                 raise _UnavailableError(url, reason, reason)
             yield response
         except (OSError, http.client.HTTPException, ProtocolError) as error:

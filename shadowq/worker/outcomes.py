@@ -28,8 +28,12 @@ def traceback_of(error: BaseException) -> str:
 
 
 def failure_of(error: BaseException) -> pb.Failure:
-    text = TracebackException(type(error), error, None, compact=True)  # the exception's own __str__ may raise
-    summary = f"{type(error).__qualname__}: {text}".removesuffix(": ")
+    """A group of exceptions is summed up by its first real error, since all groups have the same text."""
+    first = error
+    while isinstance(first, BaseExceptionGroup):
+        first = (first.split((Fail, Retry, Snooze))[1] or first).exceptions[0]
+    text = TracebackException(type(first), first, None, compact=True)  # the exception's own __str__ may raise
+    summary = f"{type(first).__qualname__}: {text}".removesuffix(": ")
     return pb.Failure(
         error=fitted(summary, ERROR_BYTES_MAX), traceback=fitted(traceback_of(error), TRACEBACK_BYTES_MAX)
     )

@@ -7,19 +7,15 @@ import dataclasses
 import json
 import shlex
 from collections.abc import Iterator
-from typing import Final
 
 from shadowq.admin import routes
 from shadowq.admin.causes import CausesQuery, CausesStep, CountedGroup, Totals
-from shadowq.client.admin import ClusterError
+from shadowq.client.admin import RoleError
 from shadowq.telemetry.logs import printable
 from shadowq.text.terminal import notify
 from shadowq_tools.cli.arguments import print_result
 from shadowq_tools.cli.cluster_selection import VARIABLES, admin_client
 from shadowq_tools.cli.progress import ProgressBar
-
-_LACKS_ROLE: Final = "and this needs read"
-"""In a manager's refusal."""
 
 
 def run_causes(options: argparse.Namespace) -> int:
@@ -43,8 +39,8 @@ def _steps(options: argparse.Namespace) -> Iterator[CausesStep]:
         query["by"] = options.by
     try:
         step = client.call(routes.CAUSES(query))
-    except ClusterError as error:
-        if "by" in query or _LACKS_ROLE not in str(error):
+    except RoleError:
+        if "by" in query:
             raise
         notify("grouping by source only: functions and errors need the role read")
         query["bodies"] = "0"

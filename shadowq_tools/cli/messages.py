@@ -97,7 +97,7 @@ def _with_filters(command: argparse.ArgumentParser) -> argparse.ArgumentParser:
     add("--attribute", type=_pair, action="append", metavar="NAME=VALUE", help="VALUE may end with *; repeatable")
     add("--group", metavar="ID", help="its MessageGroupId")
     add("--source", metavar="QUEUE", help="it is a dead letter of this queue")
-    add("--cause", metavar="ID", help="it is in this group of shadowq messages causes")
+    add("--cause", metavar="ID", help="its group's id, as printed by shadowq messages causes")
     add("--by", metavar="ATTRIBUTE", help="with --cause: the attribute by which the messages were grouped")
     add("--state", choices=["waiting", "delayed", "blocked", "in-flight"], help="blocked: it waits for other messages")
     add("--older-than", dest="until_ms", type=time_ms, metavar="AGE", help="such as 15m, 2h, 1d; or a time")
@@ -244,6 +244,7 @@ def run_act(options: argparse.Namespace) -> int:
                 if cursor == "0":  # the first step changes nothing
                     raise
                 place = {"cause": options.cause, "by": options.by, "rate": options.rate, "resume": f"{job}:{cursor}"}
+                notify(f"so far: {_summary(options, counts)}")
                 again = f"Nothing is lost. To continue, rerun the command with {as_options(place)}"
                 raise ClusterError(f"{str(error) or 'interrupted'}. {again}") from error
             counts.update({name: step[name] for name in ("examined", "done", "in_flight", "without_source", "gone")})
@@ -253,6 +254,8 @@ def run_act(options: argparse.Namespace) -> int:
                 notify(f"waiting: {step['waiting']}")
             bar.show(counts["examined"], held, _summary(options, counts))
     print_result(options, counts, _summary(options, counts))
+    if options.cause and not counts["done"]:
+        notify("--cause needs the same --by as shadowq messages causes had, and the whole id")
     return 0
 
 

@@ -232,6 +232,7 @@ async def test_an_outcome_keeps_its_meaning_in_a_task_group(
     assert list(map(type, await app.drain())) == failures
     status = client.status("q", job.id)
     assert (status.state, len(status.failures)) == (state, len(failures))
+    assert failures != [ExceptionGroup] or status.failures[0].error == "KeyError"
     shadowq.advance(DAY_S // 2)
     assert client.counts("q").delayed == waits_a_day
 

@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from typing import Final
 
-import msgspec
-
 from distribution_manager.queues.causes import Cause, cause_of, shortened
 from shadowq.admin.causes import CauseGroup, Sample
 from shadowq.protocol.browsing import Found
@@ -17,14 +15,8 @@ from shadowq.telemetry.logs import time_text
 from shadowq.v1 import TRACEBACK_BYTES_MAX
 
 GROUPS_PER_STEP_MAX: Final = 200
-"""A step finishes the page on which it gets to so many: see SCAN_PAGE_MESSAGES."""
+"""A step ends after the page on which it reaches this many groups."""
 SAMPLE_BODY_CHARACTERS_MAX: Final = 2_000
-
-
-class _Tally(msgspec.Struct):
-    group: CauseGroup
-    first_unix_ms: int
-    last_unix_ms: int
 
 
 class CauseGroups:
@@ -33,7 +25,7 @@ class CauseGroups:
     def __init__(self, by: str, *, bodies: bool) -> None:
         self._by = by
         self._bodies = bodies
-        self._tallies: dict[str, _Tally] = {}
+        self._groups: dict[str, CauseGroup] = {}
 
     def add(self, page: list[Found]) -> bool:
         """Returns whether there is room for another page."""
@@ -41,22 +33,17 @@ class CauseGroups:
             message, cause = found.message, cause_of(found, self._by) if self._bodies else None
             unix_ms = message.first_received_ms if message.receive_count else message.sent_ms
             key = cause.id if cause else message.source
-            if (tally := self._tallies.get(key)) is None:
-                tally = self._tallies[key] = _Tally(_empty_group(found, cause), unix_ms, unix_ms)
-            tally.group["count"] += 1
-            tally.first_unix_ms, tally.last_unix_ms = (
-                min(tally.first_unix_ms, unix_ms),
-                max(tally.last_unix_ms, unix_ms),
-            )
-            if cause and cause.error and cause.error != tally.group["error"]:
-                tally.group["error"] = cause.pattern
-        return len(self._tallies) < GROUPS_PER_STEP_MAX
+            moment = time_text(unix_ms / 1000)
+            if (group := self._groups.get(key)) is None:
+                group = self._groups[key] = _empty_group(found, cause)
+            group["count"] += 1
+            group["first"], group["last"] = min(group["first"] or moment, moment), max(group["last"], moment)
+            if cause and cause.error and cause.error != group["error"]:
+                group["error"] = cause.pattern
+        return len(self._groups) < GROUPS_PER_STEP_MAX
 
     def groups(self) -> list[CauseGroup]:
-        return [
-            {**one.group, "first": time_text(one.first_unix_ms / 1000), "last": time_text(one.last_unix_ms / 1000)}
-            for one in self._tallies.values()
-        ]
+        return list(self._groups.values())
 
 
 def _empty_group(found: Found, cause: Cause | None) -> CauseGroup:

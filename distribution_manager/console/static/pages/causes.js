@@ -96,7 +96,7 @@ export function Causes({ queue, changes, changed }) {
 function summary({ groups, others, examined, held }, counting) {
   if (counting) return `Counting… ${number(examined)} of ${number(held)} examined`;
   const rest = others ? `, and ${number(others)} in smaller groups` : "";
-  return `${counted(examined - others, "message")} in ${counted(groups.length, "group")}${rest}`;
+  return `${counted(sum(groups.map((group) => group.count)), "message")} in ${counted(groups.length, "group")}${rest}`;
 }
 
 function columns(by, open, acts) {

@@ -50,6 +50,15 @@ def step(*page: Found, by: str = "", bodies: bool = True) -> CausesStep:
             "Fail: [1] of ch_3MmlLr at 2027-01-02T03:04:05",
             "Fail: [1, 2, 3] of ch_Zx9 at 10.0.0.1:80",
         ],
+        "ValueError: invalid literal for int() with base #: '#'": [
+            f"ValueError: invalid literal for int() with base 10: {word!r}" for word in ("two", "it's")
+        ],
+        "ValidationError: # validation error for Order\nsku\n  Field required [input_value=#, input_type=dict]": [
+            f"ValidationError: 1 validation error for Order\nsku\n  Field required [input_value={one}, input_type=dict]"
+            for one in ({"name": "Ann"}, {"name": "Bo", "city": "Oslo"})
+        ],
+        "ApiError: status 503 after # ms": ["ApiError: status 503 after 120 ms", "ApiError: status 503 after 9 ms"],
+        "Fail: code #": ["Fail: code 12345", "Fail: code 404f", "Fail: code 100.5"],
         "dependency #: dead-lettered": ["dependency ann: dead-lettered", "dependency b:o:b: dead-lettered"],
     }.items(),
 )
@@ -62,9 +71,20 @@ def test_all_uuids_are_alike(one: uuid.UUID) -> None:
     assert {pattern_of(f"no order {text}.") for text in (one, one.hex, str(one).upper())} == {"no order #."}
 
 
+def test_errors_without_a_text_differ_by_where_they_were_raised() -> None:
+    def raised(line: str, number: int) -> str:
+        traceback = f'Traceback:\n  File "/app/shop", line {number}, in charge\n    {line}\nAssertionError\n'
+        return json.dumps({"failures": [{"attempt": 1, "error": "AssertionError", "traceback": traceback}]})
+
+    messages = [dead(raised(*one)) for one in (("assert paid", 1), ("assert paid", 2), ("assert in_stock", 3))]
+    assert [group["count"] for group in step(*messages)["groups"]] == [2, 1]
+
+
 def test_what_differs_stays_apart() -> None:
     errors = ["KeyError: 1", "ValueError: 1", "KeyError: 'price'", "KeyError: 'user-1'", "KeyError: 'order-1'"]
     errors += ["Http404", "Http500", "S3Error: x", "EC2Error: x", "dependency a: missing", "dependency a: expired"]
+    errors += ["HTTPError: 404 Client Error", "HTTPError: 429 Client Error", "Fail: HTTP 502", "Fail: HTTP 503"]
+    errors += ["OSError: [Errno 28] x", "OSError: [Errno 5] x", "AttributeError: no 'a'", "AttributeError: no 'b'"]
     messages = [dead(story(error)) for error in errors]
     messages += [dead(), dead(source="other"), dead(function="f1"), dead(function="f2")]
     messages += [dead(function="f" * 999 + end) for end in "ab"]
