@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from distribution_manager.access.ineffective_denies import ineffective_denies
 from distribution_manager.access.policy_conditions import PolicyError
+from distribution_manager.core.queue_config.pause_attributes import PAUSE_SETTINGS, PAUSED
 from distribution_manager.core.queue_config.queue_attributes import SHADOW_FACTOR, TAGS
 from distribution_manager.core.queue_config.task_attributes import COPY_TO, KEEP_ORIGINALS, STATUS_RETENTION
 from shadowq.protocol.errors import ConfigError
@@ -90,9 +91,10 @@ class Move:
         return self.wanted([name for name in POLICIES if name not in there])
 
     def lacking_tags(self) -> dict[str, str]:
-        """Only AWS may set those with ``aws:``."""
+        """Only AWS may set those with ``aws:``. Those of a pause may be outdated, since operators set attributes."""
         there = self.new.tags if self.new else {}
-        return {key: value for key, value in self.old.tags.items() if key not in there and key[:4].lower() != "aws:"}
+        tags = {key: value for key, value in self.old.tags.items() if TAGS.get(key.lower()) not in PAUSE_SETTINGS}
+        return {key: value for key, value in tags.items() if key not in there and key[:4].lower() != "aws:"}
 
     def translated(self, policy: str) -> str:
         """ARNs that match the old region and account get the new ones. The queue must exist there."""
@@ -154,6 +156,8 @@ class Move:
         copied = _KNOWN.difference(self.without) | {TAGS[key] for key in self.old.tags if key in TAGS}
         if left := sorted(old.keys() - copied):
             yield f"not copied: {', '.join(left)}"
+        if PAUSED in old:
+            yield "it is paused, so no message moves until it is resumed. The new queue is not paused"
         yield from self._policy_notes()
         if "KmsMasterKeyId" in old:
             yield "it has a KMS key, with which ShadowQ encrypts nothing: encrypt the nodes' disks"

@@ -151,6 +151,13 @@ def test_a_queue_of_shadowq_is_made_elsewhere_without_its_own_attributes(here, m
 
 
 @pytest.mark.long
+def test_a_pause_is_reported_and_not_copied(moto: Server, shadowq: Server, capsys) -> None:
+    shadowq.create("orders").call("TagQueue", Tags={"shadowq:paused": "true", "team": "shop"})
+    assert main(command(shadowq, moto, "orders --copy")) == 0
+    assert "it is paused" in capsys.readouterr().out
+    assert moto.queue("orders").call("ListQueueTags")["Tags"] == {"team": "shop"}
+
+
 def test_a_queue_with_a_delayed_message_is_not_empty(moto: Server, shadowq: Server) -> None:
     queue = moto.create()
     queue.send(1, DelaySeconds=900)
