@@ -75,12 +75,21 @@ class UnpauseQuery(QueueQuery, total=False):
     job: str
 
 
+class MaxRateQuery(QueueQuery):
+    """``max_rate``: 0 removes the limit. A random ``job`` makes the request idempotent."""
+
+    max_rate: Annotated[int, msgspec.Meta(ge=0)]
+    job: NotRequired[str]
+
+
 class QueuePause(TypedDict):
-    """``pause`` is null if the queue delivers messages."""
+    """``pause`` is null if the queue delivers messages. The ``former`` fields have what the request has found."""
 
     queue: str
     pause: PauseState | None
     max_rate: int | None
+    former_pause: PauseState | None
+    former_max_rate: int | None
 
 
 class SettingsQuery(QueueQuery):

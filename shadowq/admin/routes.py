@@ -92,6 +92,9 @@ PAUSE = Post[queues.PauseQuery, None, queues.QueuePause](
 UNPAUSE = Post[queues.UnpauseQuery, None, queues.QueuePause](
     "/admin/unpause", "operate", "Resume a queue's deliveries.", console=True, needs_etcd=True, rejects_unknown=True
 )
+SET_MAX_RATE = Post[queues.MaxRateQuery, None, queues.QueuePause](
+    "/admin/max-rate", "operate", "Set a queue's MaxRate.", console=True, needs_etcd=True, rejects_unknown=True
+)
 SHARDS = Get[queues.QueueQuery, queues.QueueShards]("/admin/shards", "look", "List a queue's shards.")
 SET_SHARDS = Post[queues.SetShardsQuery, None, queues.QueueShards](
     "/admin/shards", "operate", "Change a queue's sharding.", needs_etcd=True

@@ -11,7 +11,8 @@ from typing import Any, Final, cast
 
 from shadowq.admin.log import LogLine, LogOptions, LogRange, ReplayLine, ReplayOptions
 from shadowq.client.admin import AdminClient, ClusterError, Record
-from shadowq.telemetry.logs import printable
+from shadowq.protocol.commands import NO_END_MS
+from shadowq.telemetry.logs import printable, time_text
 from shadowq.text.terminal import notify, say
 from shadowq_tools.cli.arguments import add_local_command, positive_number, print_result, time_ms, whole_number
 from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client, choose_cluster
@@ -157,12 +158,19 @@ def _detail(record: Mapping[str, Any]) -> str:  # noqa: PLR0911 (a table)
             nodes = after if before == after else f"{before} to {after}"
             return f"{nodes}, version {record['version']} ({record['cause']})"
         case "configure":
-            return f"version {record['settings']['version']}"
+            return f"version {record['settings']['version']}{_pause(record['settings'].get('pause'))}"
         case "upgrade":
             return f"to version {record['version']}"
         case "move":
             return f"{record.get('moved', 0)} messages"
     return ""
+
+
+def _pause(pause: Record | None) -> str:
+    if not pause:
+        return ""
+    until = "" if pause["until_unix_ms"] == NO_END_MS else f" until {time_text(pause['until_unix_ms'] / 1000)}"
+    return f", paused{until} by {printable(pause['by'])}: {json.dumps(pause['reason'])}"
 
 
 def _message(message: Record) -> str:

@@ -51,5 +51,9 @@ def _print(options: argparse.Namespace, state: QueuePause) -> int:
         text = f"{name} is {pause_text(pause)}\nTo resume it: shadowq unpause {name}"
     else:
         text = f"{name} delivers messages" + (f", at most {rate} per second (MaxRate)" if rate else "")
+    if pause and (former := state["former_pause"]):
+        text += f"\nThis replaces an earlier pause. It was {pause_text(former)}"
+    if state["former_max_rate"] not in (None, rate):
+        text += f"\nIts MaxRate was {state['former_max_rate']}."
     print_result(options, state, text)
     return 0

@@ -222,7 +222,7 @@ def _queues(queues: Sequence[QueueStatus]) -> list[tuple[str, ...]]:
             str(shard["owner"] or "-"),
             str(shard["epoch"]),
             " ".join(f"{replica['node']}={_position(replica)}" for replica in shard["replicas"]),
-            shard.get("verdict", {}).get("state", "unknown"),
+            shard.get("verdict", {}).get("state", "unknown") + (", paused" if shard.get("pause") else ""),
         )
         for number, shard in shards
     ]

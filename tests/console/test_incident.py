@@ -109,7 +109,7 @@ def resume(you, queue, ledger):
     you.see("at most 50 messages per second")
     wait_for(ledger.read_text, 60, "a charge")
     you.examine(f"{queue}-6-resumed")
-    you.click("Remove the limit")
+    you.click("Remove the limit", "Remove")
     you.page.get_by_text("at most 50").wait_for(state="detached")
 
 

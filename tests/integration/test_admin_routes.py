@@ -24,7 +24,18 @@ from tests.releases import REPOSITORY, load_releases, python_of, unpack
 
 pytestmark = pytest.mark.cluster
 
-OPERATE = {"promote", "shards", "drain", "evacuate", "replay", "messages", "messages/send", "pause", "unpause"}
+OPERATE = {
+    "promote",
+    "shards",
+    "drain",
+    "evacuate",
+    "replay",
+    "messages",
+    "messages/send",
+    "pause",
+    "unpause",
+    "max-rate",
+}
 READS = {"backup/catalog": "administer", "backup/copy": "administer", "recovery/export": "read"}
 
 

@@ -93,11 +93,27 @@ def test_a_pause_names_its_author_and_stays_text(cluster, clients, shadowq, tmp_
     assert (first.endswith(": bad\\nrelease \\u202e"), second) == (True, f"To resume it: shadowq unpause {queue.name}")
     assert 3599 <= int(queue.get("PausedUntil")) - int(queue.get("PausedAt")) <= 3601
     assert "at most 5 per second" in shadowq("unpause", queue.name, "--max-rate", 5)
-    assert shadowq("unpause", queue.name, "--max-rate", 0, "--json")["max_rate"] is None
+    lifted = shadowq("unpause", queue.name, "--max-rate", 0)
+    assert lifted == f"{queue.name} delivers messages\nIts MaxRate was 5.\n"
+    assert "configure version 2, paused until 20" in shadowq("log", queue.name)
     lines = cluster.admin.read_log(queue.name, {})
     changes = [(one["key"], one["settings"]["pause"]) for one in lines if one.get("operation") == "configure"]
     by_operators = [(key, pause and pause["reason"]) for key, pause in changes if key]
     assert by_operators[:2] == [("operator otto", "bad\nrelease \u202e"), ("a holder of the cluster's secret", None)]
+
+
+@pytest.mark.parametrize("kind", [{}, {"fifo": True}, {"Shards": 3}], ids=str)
+def test_sends_bring_no_waiting_receive_into_the_log(cluster, clients, kind):
+    queue = Queue(clients[0], Paused=True, **kind)
+    with ThreadPoolExecutor() as pool:
+        waiting = [pool.submit(queue.receive, 1, 20) for _ in range(3)]
+        for number in range(30):
+            queue.send(str(number), str(number) if "fifo" in kind else "")
+        logs = [cluster.admin.read_log(queue.name, {"shard": str(shard)}) for shard in range(kind.get("Shards", 1))]
+        receives = sum(line.get("operation") == "receive" for log in logs for line in log)
+        queue.set(Paused=False)
+        assert [len(one.result()) for one in waiting] == [1, 1, 1]
+    assert receives <= 3 * len(logs)  # a receive's first attempt may go into the log
 
 
 def test_a_late_repeat_undoes_nothing(cluster, clients):
@@ -111,6 +127,7 @@ def test_mistakes_are_refused_and_change_nothing(cluster, clients, shadowq):
     assert "there is no queue 'missing'" in shadowq("pause", "missing")
     assert "in the future" in shadowq("pause", queue.name, "--until", "2020-01-01T00:00:00Z")
     assert "one shard" in shadowq("unpause", queue.name, "--max-rate", 5)
+    assert cluster.admin.call(routes.SET_MAX_RATE({"queue": queue.name, "max_rate": 0}))["pause"]
     with pytest.raises(ClusterError, match="either until or seconds"):
         cluster.admin.call(routes.PAUSE({"queue": queue.name, "until": "1", "seconds": 1}))
     assert queue.get("Paused") == "true"

@@ -1,8 +1,9 @@
-"""``POST /admin/pause`` and ``/admin/unpause``: they set the attributes of queue_config/pause_attributes.py."""
+"""``POST /admin/pause``, ``/admin/unpause`` and ``/admin/max-rate`` set the attributes that hold messages back."""
 
 from __future__ import annotations
 
 from hashlib import sha256
+from typing import Any
 
 from distribution_manager.access.principals import Principal
 from distribution_manager.admin.handlers import Handlers
@@ -10,15 +11,17 @@ from distribution_manager.admin.operator_auth import CALLER
 from distribution_manager.admin.route_dispatch import Call, Errors, RefusalError, handles
 from distribution_manager.core.metadata.queue_transactions import ShardConflictError
 from distribution_manager.core.queue_config.pause_attributes import PAUSE_REASON, PAUSED, PAUSED_UNTIL, pause_of
-from distribution_manager.queues.errors import InvalidAttributeError, NoSuchQueueError
+from distribution_manager.queues.errors import InvalidAttributeError, NoSuchQueueError, QueueUnavailableError
 from distribution_manager.queues.retry_headers import NO_INVOCATION
 from shadowq.admin import routes
-from shadowq.admin.queues import PauseQuery, QueuePause, UnpauseQuery
+from shadowq.admin.queues import MaxRateQuery, PauseQuery, QueuePause, UnpauseQuery
 from shadowq.protocol.commands import FINGERPRINT_BYTES, FIRST_ATTEMPT
 
 _ERRORS: Errors = {
     NoSuchQueueError: (404, "there is no queue {.args[0]!r}"),
-    **dict.fromkeys((InvalidAttributeError, ShardConflictError), (400, "{}")),
+    InvalidAttributeError: (400, "{}"),
+    ShardConflictError: (400, "{} Nothing has changed: repeat this without a rate limit."),
+    QueueUnavailableError: (503, "the change may or may not be in force, so repeat it: {}"),
 }
 
 
@@ -36,12 +39,20 @@ class PauseApi(Handlers):
         rate = call.query.get("max_rate")
         return await self._set(call, {PAUSED: "false"} | ({} if rate is None else {"MaxRate": str(rate or "")}))
 
-    async def _set(self, call: Call[PauseQuery] | Call[UnpauseQuery], attributes: dict[str, str]) -> QueuePause:
+    @handles(routes.SET_MAX_RATE, _ERRORS)
+    async def _set_max_rate(self, call: Call[MaxRateQuery]) -> QueuePause:
+        return await self._set(call, {"MaxRate": str(call.query["max_rate"] or "")})
+
+    async def _set(self, call: Call[Any], attributes: dict[str, str]) -> QueuePause:
         queue = await self._queues.existing_queue(call.query["queue"])
         author = Principal("", str(CALLER.get()))  # the operation log shows it in place of an access key
         fingerprint = sha256(call.request.path_qs.encode(errors="replace")).digest()[:FINGERPRINT_BYTES]
         invocation = (fingerprint, FIRST_ATTEMPT) if call.query.get("job") else NO_INVOCATION
         after = await self._queues.change_queue(queue, author, attributes, invocation=invocation)
-        rate = after.attributes.get("MaxRate")
-        pause = pause_of(after.attributes, self._queues.unix_ms)
-        return {"queue": after.name, "pause": pause, "max_rate": int(rate) if rate else None}
+        return {
+            "queue": after.name,
+            "pause": pause_of(after.attributes, self._queues.unix_ms),
+            "max_rate": int(after.attributes.get("MaxRate", 0)) or None,
+            "former_pause": pause_of(queue.attributes, self._queues.unix_ms),
+            "former_max_rate": int(queue.attributes.get("MaxRate", 0)) or None,
+        }

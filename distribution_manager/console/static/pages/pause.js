@@ -3,7 +3,7 @@
 
 import { may, post, randomHex } from "../api.js";
 import { counted, time } from "../format.js";
-import { FormDialog, openDialog, tell } from "../parts/dialogs.js";
+import { FormDialog, confirmAct, openDialog } from "../parts/dialogs.js";
 import { Field, Icon } from "../parts/elements.js";
 import { Pause, Play, html, useState } from "../vendor/libraries.js";
 
@@ -13,10 +13,10 @@ const ENDS = [
 ];
 
 // `sources`: the queues whose dead letters it takes.
-export function PauseButton({ queue, sources, changed }) {
+export function PauseButton({ queue, sources, rate, changed }) {
   const [dialog, icon, text] = queue.pause ? [ResumeQueue, Play, "Resume queue"] : [PauseQueue, Pause, "Pause queue"];
   return may("operate") && html`
-    <button onClick=${() => openDialog(html`<${dialog} ...${{ queue, sources, changed }} />`)}>
+    <button onClick=${() => openDialog(html`<${dialog} ...${{ queue, sources, rate, changed }} />`)}>
       <${Icon} of=${icon} />${text}
     </button>`;
 }
@@ -30,8 +30,13 @@ export function PauseNote({ queue: { name, pause }, rate, changed }) {
         ${pause.until_ms && `, until ${time(pause.until_ms)}`}${pause.reason ? html`: <bdi>${pause.reason}</bdi>` : "."}
       </p>`;
   }
-  const lift = () => post("unpause", { queue: name, max_rate: 0, job: randomHex(16) })
-    .then(changed, (error) => tell(`The limit stays: ${error.message}`));
+  function lift() {
+    const query = { queue: name, max_rate: 0, job: randomHex(16) };
+    const text = "Consumers then get messages as fast as they ask. If their code declares a limit, the next worker that "
+      + "starts sets it again.";
+    const act = () => post("max-rate", query).then(changed).then(() => `Queue ${name} has no rate limit.`);
+    confirmAct({ title: `Remove the rate limit of ${name}`, verb: "Remove", text, act });
+  }
   return rate && html`
     <p class="note info row">
       Consumers get at most ${counted(rate, "message")} per second (MaxRate).
@@ -56,7 +61,7 @@ function PauseQueue({ queue: { name }, sources, changed }) {
     <//>`;
 }
 
-function ResumeQueue({ queue: { name, depth, shards }, changed }) {
+function ResumeQueue({ queue: { name, depth, shards }, rate: limit, changed }) {
   const [job] = useState(() => randomHex(16));
   async function resume({ rate }) {
     await post("unpause", { queue: name, job, max_rate: rate || undefined });
@@ -67,7 +72,8 @@ function ResumeQueue({ queue: { name, depth, shards }, changed }) {
     <${FormDialog} title="Resume ${name}" verb="Resume" act=${resume}>
       <p>The queue has ${counted(depth, "message")}.</p>
       ${shards === 1 && html`
-        <${Field} label="Limit (messages per second)" name="rate" type="number" min="1" placeholder="Unchanged"
+        <${Field} label="Limit (messages per second)" name="rate" type="number" min="1"
+          placeholder=${limit ?? "None"}
           hint="Sets MaxRate, so that the backlog does not flood your consumers. It stays until you remove it." />`}
     <//>`;
 }

@@ -50,7 +50,7 @@ export function Queue({ cluster, name }) {
   const promote = () => openDialog(html`<${Promote} queue=${name} regions=${regions} shards=${queue.shards} />`);
   return html`
     <${Heading} title=${name} about=${about}>
-      <${PauseButton} queue=${queue} sources=${sources} changed=${changed} />
+      <${PauseButton} queue=${queue} sources=${sources} rate=${settings.value?.max_rate} changed=${changed} />
       ${may("operate") && queue.shadows.length > 0 && html`
         <button onClick=${promote}>
           <${Icon} of=${ArrowLeftRight} />Promote
