@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from distribution_manager.console_settings import ConsoleSettings
-from distribution_manager.core.limits import BALANCE_AFTER_MS_DEFAULT, CONSUMER_WINDOW_S_DEFAULT, HEAL_AFTER_MS_DEFAULT
+from distribution_manager.core.limits import BALANCE_AFTER_MS_DEFAULT, HEAL_AFTER_MS_DEFAULT
 from distribution_manager.request_log import WRITTEN
 from shadowq.net.optional_tls import MODES_HELP, REQUIRE, check_mode
 from shadowq.protocol.addresses import Address, parse_address, parse_dns_servers, parse_peer, parse_peers
@@ -298,8 +298,8 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
 
     # docs/troubleshooting.md
     consumer_window_s: int = field(
-        default=CONSUMER_WINDOW_S_DEFAULT,
-        metadata=about("seconds per window for rates of consumers and retries; two windows count", int),
+        default=30,
+        metadata=about("seconds per window of consumers' rates, which cover the last one to two windows", int),
     )
     no_consumer_after_s: int = field(
         default=300, metadata=about("seconds for which messages may wait unpolled before their queue is reported", int)

@@ -198,6 +198,7 @@ class Manager:
         self._tasks.start(IncompleteStores(self._core.env, self.peers, config.cluster).run())
         self._tasks.start(RedriveRunner(self.driver, self.queues).run())
         self._tasks.start(DeletionRecovery(self.driver, self.queues).run())
+        self._tasks.start(self.queues.consumers.keep_tidy(self.driver.directory.managers))
         for address in config.nodes:
             self._tasks.start(self.nodes.introduce(str(address)))
         if config.share_port:

@@ -9,5 +9,3 @@ from __future__ import annotations
 VERSION = "0.5.0.dev0"
 PROGRAM = f"shadowq {VERSION}"
 """What ``--version`` prints."""
-USER_AGENT = f"shadowq/{VERSION}"
-"""How the client libraries name themselves to a manager."""

@@ -97,7 +97,7 @@ class Cluster:
         self.manager.start()
         await self._links.connected.wait()
         work = (RedriveRunner(self.manager, self.queues).run(), DeletionRecovery(self.manager, self.queues).run())
-        self._tasks = [asyncio.create_task(one) for one in work]
+        self._tasks = [asyncio.create_task(one) for one in (*work, self.queues.consumers.keep_tidy(()))]
         await create_declared(self.queues, self._settings.queues)
 
     @property

@@ -11,6 +11,7 @@ import threading
 from collections.abc import Coroutine
 from typing import Any, Self, TypeVar
 
+from shadowq.telemetry.logs import hide_late_grpc_events
 from shadowq_dev.lazy_port import lazy_port
 from shadowq_dev.server import Server
 from shadowq_dev.settings import ANY_PORT, Settings
@@ -26,6 +27,7 @@ class ShadowQ:
 
     def __init__(self, settings: Settings | None = None) -> None:
         """Raises ConfigError."""
+        hide_late_grpc_events()
         self._failure: BaseException | None = None
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name="shadowq", daemon=True)

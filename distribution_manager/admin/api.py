@@ -20,6 +20,7 @@ from distribution_manager.admin.handlers import AdminContext, Handlers
 from distribution_manager.admin.monitoring.availability_counts import Tally, shown_verdict
 from distribution_manager.admin.monitoring.impairment_report import impairment_rows
 from distribution_manager.admin.monitoring.metrics import Metrics
+from distribution_manager.admin.monitoring.queue_trouble import dead_letter_queue
 from distribution_manager.admin.monitoring.readiness import ManagerHealth
 from distribution_manager.admin.monitoring.regions import RegionsApi
 from distribution_manager.admin.monitoring.saturation_report import saturation_rows
@@ -36,7 +37,6 @@ from distribution_manager.admin.route_dispatch import Call, Slowly, add_routes, 
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.health.queue_availability import Judge
 from distribution_manager.core.queue_config.pause_attributes import pause_of
-from distribution_manager.core.queue_config.queue_attributes import redrive_policy
 from distribution_manager.core.queue_config.shard_layout import is_asynchronous
 from distribution_manager.core.queue_config.task_attributes import COPY_TO, LIMITS, subscribers_of
 from shadowq.admin import routes
@@ -261,6 +261,7 @@ class AdminApi(Handlers):
             "missing_dead_letter_queue": self._missing_dead_letter_queue(queue),
             "missing_subscribers": self._missing_subscribers(queue),
             "limits": {name: queue.attributes[name] for name in LIMITS if name in queue.attributes},
+            "dead_letter_queue": dead_letter_queue(queue) or None,
             "pause": pause_of(queue.attributes, self._queues.unix_ms),
         }
 
@@ -269,8 +270,8 @@ class AdminApi(Handlers):
         return [one.queue for one in subscribers if one.queue not in self._core.directory.queue_ids]
 
     def _missing_dead_letter_queue(self, queue: QueueMetadata) -> str | None:
-        redrive = redrive_policy(queue.attributes.get("RedrivePolicy", ""))
-        return redrive[0] if redrive and redrive[0] not in self._core.directory.queue_ids else None
+        name = dead_letter_queue(queue)
+        return name if name and name not in self._core.directory.queue_ids else None
 
     def _shard(self, shard: str, count: int, replicas: Replicas, judge: Judge) -> ShardStatus:
         """``count``: how many replicas there should be. ``without_vote``: new stores that are being filled."""

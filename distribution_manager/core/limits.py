@@ -212,8 +212,6 @@ SETTLE_AFTER_MS = 5_000
 """If an announced change of a replica set has not been wanted for this long, successors may claim the shard again."""
 HEAL_AFTER_MS_DEFAULT = 300_000
 """If a replica's node has been out of reach for this long, a replica on another node takes its place."""
-CONSUMER_WINDOW_S_DEFAULT = 30
-"""Rates of consumers cover one to two such windows."""
 BALANCE_AFTER_MS_DEFAULT = 300_000
 """If two nodes of a region have been unevenly loaded for this long, replicas move from one to the other."""
 LEARNER_TIMEOUT_MS = 10_000

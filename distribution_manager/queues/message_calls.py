@@ -681,5 +681,5 @@ def message_from(shard: ShardKey, received: Received) -> Message:
         received.progress,
         received.delivery - 1 - received.accounted,
         received.loan,
-        1 < received.delivery <= received.receive_count,
+        1 < received.delivery <= received.receive_count or received.delivery - 1 > received.accounted,
     )

@@ -96,7 +96,7 @@ class Message(msgspec.Struct, frozen=True, gc=False):
     """How many attempts in a row, just before this one, no worker has reported on. It is true since version 3."""
     loan: Loan = Loan.NONE
     is_retry: bool = False
-    """This queue has delivered it before. A task that was ever snoozed or given back unstarted does not count."""
+    """This queue has delivered it before. After a snooze or an unstarted delivery, only lost attempts count."""
 
 
 class Counts(msgspec.Struct, frozen=True):

@@ -7,7 +7,9 @@ TroubleState = Literal["failing", "never-deleted", "no-consumer", "paused"]
 
 
 class Rates(TypedDict):
-    """``retried``: the received messages that were delivered before. ``dead_letters``: those that left the queue."""
+    """``retried`` counts deliveries of messages that were delivered before. ``dead_letters`` counts messages that have
+    moved to the dead-letter queue.
+    """
 
     received: float
     retried: float
@@ -67,23 +69,25 @@ class QueueConsumers(QueueFlow):
 
 
 class Signs(TypedDict):
-    """What one manager knows of a queue. Times are seconds before now, and null for never.
+    """What one manager knows of a queue. The ages are in seconds, and null for never.
 
-    ``handled_s``: since a delete, a change of visibility or a report. ``unhandled``: retries since then. ``break_s``:
-    how long consumers stayed away before their last visit, which took ``visit_s``. The rest is of the shards that it
-    owns: ``held`` messages (null without a shard), of which ``waiting`` can be received and are no dead letters.
+    ``undeleted`` counts retries since the last delete. Consumers stayed away for ``break_s`` before their last visit,
+    which took ``visit_s``. The rest is about the shards that this manager owns. They have ``held`` messages (null
+    without a shard), of which ``waiting`` can be received and are no dead letters.
     """
 
     counts: Rates
     per_second: Rates
     idle_s: float | None
-    handled_s: float | None
-    retried_s: float | None
-    unhandled: int
+    deleted_ago_s: float | None
+    retried_ago_s: float | None
+    dead_ago_s: float | None
+    undeleted: int
     break_s: float
     visit_s: float
     held: int | None
     waiting: int
+    in_flight: int
     oldest_s: float
 
 

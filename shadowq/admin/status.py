@@ -226,6 +226,7 @@ class QueueStatus(ReplicaSetStatus):
     shadow_factor: int
     asynchronous: NotRequired[bool]
     shards: list[ShardStatus]
+    dead_letter_queue: NotRequired[str | None]
     missing_dead_letter_queue: NotRequired[str | None]
     missing_subscribers: NotRequired[list[str]]
     limits: NotRequired[dict[str, str]]

@@ -21,6 +21,7 @@ from typing import Any, Final
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from shadowq.client.idempotency import attempt_headers
+from shadowq.client.identity import USER_AGENT, WORKER_HEADER, worker_name
 from shadowq.client.redirect import SQS_REDIRECT
 from shadowq.client.retry_policy import (
     RETRY_AFTER_S,
@@ -37,7 +38,6 @@ from shadowq.contrib.http_messages import Response
 from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
 from shadowq.protocol.limits import OPERATION_HOLD_MS
 from shadowq.text.text_files import wrong_encoding
-from shadowq.version import USER_AGENT
 
 DEFAULT_PORT: Final = 9324
 DEFAULT_REGION: Final = "us-east-1"
@@ -144,7 +144,7 @@ class SqsClient:
             attempt.waits = bool(request.get("WaitTimeSeconds"))
             authority = self.address.authority(attempt.index)
             head = dict(next(invocation)) | _signed_headers(self.address, authority, action, body)
-            head["user-agent"] = USER_AGENT
+            head |= {"user-agent": USER_AGENT, WORKER_HEADER: worker_name()}
             try:
                 answer = _decode(connections.post(attempt, head, body, timeout_s, hang_up))
             except AttemptError as error:

@@ -44,6 +44,19 @@ def printable_lines(text: str) -> str:
     return "\n".join(map(printable, text.split("\n")))
 
 
+def hide_late_grpc_events() -> None:
+    """A cancelled gRPC call may end after its event loop has closed, and gRPC offers no way to wait for that.
+
+    Any other loop of the process then gets the event, and would log an error that means nothing.
+    """
+    logging.getLogger("asyncio").addFilter(_is_no_late_grpc_event)
+
+
+def _is_no_late_grpc_event(record: logging.LogRecord) -> bool:
+    error = record.exc_info and record.exc_info[1]
+    return not ("PollerCompletionQueue" in str(record.msg) and str(error) == "Event loop is closed")
+
+
 class PrintableFormatter(logging.Formatter):
     """For logs in another format than the cluster's. The lines of a traceback are indented."""
 

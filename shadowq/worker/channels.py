@@ -7,10 +7,9 @@ not wait behind a large request.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import random
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -22,13 +21,14 @@ from grpc_health.v1.health_pb2_grpc import HealthStub
 from shadowq.client.failover import PROBE_TIMEOUT_S, Failover
 from shadowq.client.forks import disable_grpc_fork_handlers
 from shadowq.client.health_probes import Prober
+from shadowq.client.identity import USER_AGENT
 from shadowq.client.retry_policy import GRPC_CAUSES, RETRY_AFTER_S, Cause, Retries
 from shadowq.protocol.addresses import parse_address
 from shadowq.protocol.errors import ConfigError, ShadowQError
+from shadowq.telemetry.logs import hide_late_grpc_events
 from shadowq.text.text_files import read_key_bytes
 from shadowq.v1 import SERVICE
 from shadowq.v1 import tasks_pb2 as pb
-from shadowq.version import USER_AGENT
 from shadowq.worker.monkey_patching import refuse_gevent
 from shadowq.worker.tokens import GrpcTokens, Key
 
@@ -158,7 +158,7 @@ class Channels:
         if not self._all:
             refuse_gevent("a Client", "use BlockingClient")
             self._loop = asyncio.get_running_loop()
-            _drop_late_completions(self._loop)
+            hide_late_grpc_events()
             managers = self._all = [Manager(index, *target) for index, target in enumerate(self._targets)]
             self.prober = Prober(
                 len(managers), lambda index: managers[index].probe(self.prober.failover.probe_headers(index))
@@ -180,27 +180,6 @@ class Channels:
             await self.prober.close()
         for manager in managers:
             await manager.close()
-
-
-def _drop_late_completions(loop: asyncio.AbstractEventLoop) -> None:
-    """Makes the loop ignore gRPC's callbacks once it is closed. All others are refused as usual.
-
-    The operations of a cancelled call, such as the wait for its status, complete a moment later, and gRPC offers no way
-    to await that. Any loop of the process may then pick them up, and would log that it cannot pass them to this one.
-    """
-    schedule = loop.call_soon_threadsafe
-
-    def schedule_unless_late(callback: Callable[..., object], *arguments: Any, **options: Any) -> asyncio.Handle | None:
-        try:
-            return schedule(callback, *arguments, **options)
-        except RuntimeError:
-            if loop.is_closed() and getattr(callback, "__module__", None) == "grpc._cython.cygrpc":
-                return None
-            raise
-
-    if getattr(schedule, "__module__", None) != __name__:
-        with contextlib.suppress(AttributeError):  # a loop that is written in C may take no attributes
-            loop.call_soon_threadsafe = schedule_unless_late  # type: ignore[method-assign, assignment]
 
 
 def _channel(address: str, credentials: Any) -> Any:

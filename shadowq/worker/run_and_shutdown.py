@@ -11,14 +11,12 @@ import asyncio
 import contextlib
 import inspect
 import logging
-import os
-import re
-import socket
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Protocol, TypeVar
 
 from shadowq.client.backoff import Backoff, pauses
+from shadowq.client.identity import worker_name
 from shadowq.client.poison_tasks import is_suspect
 from shadowq.client.tracing import is_traced, span
 from shadowq.protocol.tasks import NO_REPORT
@@ -41,9 +39,10 @@ GIVE_BACK_S = 4.0
 OUTAGE_BACKOFF = Backoff(0.2, 1)
 IDLE_LOOK_S = 0.01
 HELD_UP_LOOKS = 25
-"""Tasks in a paused queue, or behind a delayed FIFO head, count as waiting. They do not arrive in so many looks."""
+"""Tasks in a paused queue or behind a delayed FIFO head count as waiting, but never arrive. After this many looks
+without a change, a drain checks for these two causes."""
 RATE_LOOKS = round(1 / IDLE_LOOK_S)
-"""As many more for a queue with a rate limit, which holds tasks back for a second."""
+"""A queue with a rate limit gets this many more looks, since it holds tasks back for a second."""
 PASS_ON_S = 5
 """The delay of a task that is left to other workers. Without one, it would come right back."""
 
@@ -148,7 +147,7 @@ class Run:
         return Link(
             self.client.managers,
             {queue: handlers[queue].weight for queue in queues if handlers[queue].process == process},
-            name=re.sub(r"[^!-~]", "", f"{socket.gethostname():.100}:{os.getpid()}"),
+            name=worker_name(),
             heartbeat_s=self._worker.heartbeat_s,
             room=partial(self._slots.room, process),
             take=self._take,
@@ -193,7 +192,7 @@ class Run:
         attributes = await self.client.attributes(queue)
         has_rate = any(name.startswith("MaxRate") for name in attributes)
         has_delayed_head = counts.delayed > 0 and queue.endswith(".fifo")
-        return "Paused" in attributes or (has_delayed_head and looks >= HELD_UP_LOOKS + has_rate * RATE_LOOKS)
+        return "Paused" in attributes or (has_delayed_head and looks >= HELD_UP_LOOKS + (RATE_LOOKS if has_rate else 0))
 
     async def _give_back(self, links: list[asyncio.Task[None]]) -> None:
         self._over.set()

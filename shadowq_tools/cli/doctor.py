@@ -16,7 +16,7 @@ from shadowq.admin.checkup import Checkup
 from shadowq.admin.consumers import Troubles
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq_tools import verdict_texts
-from shadowq_tools.cli import saturation_texts, storage_checks
+from shadowq_tools.cli import flow_diagnosis, saturation_texts, storage_checks
 from shadowq_tools.cli.arguments import ATTENTION, add_local_command, print_result
 from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
 from shadowq_tools.cli.doctor_checks import diagnose, diagnose_outage
@@ -28,7 +28,6 @@ THREADS_MAX: Final = 32
 BETWEEN_LOOKS_S: Final = 3.0
 """Longer than anything takes that passes by itself: a takeover, for instance."""
 ONE_LOOK: Final = "Not checked, to answer quickly: slow disks, late nodes, and stuck messages. --thorough checks these."
-MORE_TROUBLES: Final = "More queues may be paused, failing or without consumers. To check one: shadowq consumers QUEUE"
 
 
 def add_commands(commands: Any) -> None:
@@ -43,13 +42,12 @@ def run_doctor(options: argparse.Namespace) -> int:
     before, now = look_twice(admin, thorough=options.thorough)
     findings = diagnose_outage(now) if before is None else diagnose(before, now)
     notes = [*left_out(now.status), *verdict_texts.age(now.status.get("answered_by", ""), now.status.get("etcd"))]
-    notes += [MORE_TROUBLES] * bool(now.troubles and now.troubles["more"])
     well = f"nothing is wrong with {len(now.checkups)} managers, {len(now.nodes)} nodes and their queues"
     report = {"managers": sorted(now.checkups), "findings": [finding._asdict() for finding in findings]}
     text = "\n\n".join([*map(finding_text, findings), *notes, *[ONE_LOOK] * (before is None)]) if findings else well
     saturations = now.status.get("saturations", [])
     text += "".join(f"\n\n{saturation_texts.problem(row)}" for row in saturations if not row["overloaded"])
-    text += "".join(f"\n\n{note}" for note in storage_checks.notes(now.storage))
+    text += "".join(f"\n\n{note}" for note in (*storage_checks.notes(now.storage), *flow_diagnosis.notes(now)))
     warnings = report["warnings"] = region_loss_warnings(now)
     text = "\n\n".join([text, *warnings])
     print_result(options, report | {"thorough": before is not None, "saturations": saturations}, text)

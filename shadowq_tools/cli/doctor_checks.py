@@ -486,6 +486,6 @@ CHECKS: Final[tuple[Callable[[Look], Iterator[Finding]], ...]] = (
         _late_nodes,
     ),
     *(_overloads, _room, _full_queues, _connections, _refused_clients, _dead_letter_queues, _consumers),
-    flow_diagnosis.queue_states,
+    flow_diagnosis.queue_troubles,
     *(_shared_databases, _certificates, _clocks, _unsaved_usage, _releases),
 )

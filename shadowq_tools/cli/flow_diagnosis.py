@@ -26,11 +26,27 @@ def troubles(before: Look, now: Look) -> Iterator[Finding]:
                 yield from [finding for reports in shards for finding in check(queue, *reports)][:1]
 
 
-def queue_states(look: Look) -> Iterator[Finding]:
+def queue_troubles(look: Look) -> Iterator[Finding]:
     """As the managers judge them, in admin/monitoring/queue_trouble.py."""
     for flow in look.troubles["queues"] if look.troubles else ():
         if trouble := flow["trouble"]:
             yield Finding(trouble["state"], flow["name"], trouble["problem"], trouble["remedy"])
+
+
+def notes(look: Look) -> Iterator[str]:
+    """What is no finding, but should not pass unseen: dead letters, and what is not known about consumers."""
+    targets = {queue.get("dead_letter_queue") for queue in look.status["queues"]}
+    queues = (queue for queue in look.status["queues"] if queue["name"] in targets)
+    if names := [
+        one["name"]
+        for one in queues
+        if any(row.get("messages") for shard in one["shards"] for row in shard["replicas"])
+    ]:
+        yield f"Dead letters wait in {first_names(names)}. To see why: shadowq messages causes {names[0]}"
+    if look.troubles and look.troubles["more"]:
+        yield "More queues may be paused, failing or without consumers. To check one: shadowq consumers QUEUE"
+    if look.troubles and look.troubles["notices"]:
+        yield f"Not all consumers were checked: {'; '.join(look.troubles['notices'])}."
 
 
 def own_limits(queue: QueueStatus) -> Iterator[Finding]:

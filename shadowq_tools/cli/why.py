@@ -34,7 +34,7 @@ from shadowq_tools.cli.cluster_selection import add_manager_options, admin_clien
 from shadowq_tools.cli.doctor import finding_text, look_twice
 from shadowq_tools.cli.doctor_checks import limits
 from shadowq_tools.cli.findings import Look
-from shadowq_tools.cli.flow_diagnosis import own_limits, queue_states, troubles
+from shadowq_tools.cli.flow_diagnosis import own_limits, queue_troubles, troubles
 from shadowq_tools.cli.geography import ms_text
 from shadowq_tools.local_cluster.status import ShardOfQueue, shard_of, table
 
@@ -123,7 +123,7 @@ def run_why(options: argparse.Namespace) -> int:
         measured_ms=measured_ms,
         is_saturated=bool(saturations),
     )
-    reached, own = limits(now), [finding for finding in queue_states(now) if finding.where == name]
+    reached, own = limits(now), [finding for finding in queue_troubles(now) if finding.where == name]
     own += [*(troubles(before, now) if before else ()), *own_limits(queue)]
     blocks = [_text(found), *(f"a limit may add to this: {finding_text(limit)}" for limit in reached)]
     blocks += [saturation_texts.problem(row) for row in saturations if not row["overloaded"]]

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
+import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -14,8 +16,8 @@ import pytest
 
 from shadowq import Client, Task, Worker
 from shadowq.admin import routes
+from shadowq.client.identity import USER_AGENT
 from shadowq.contrib.sqs_client import Address, managers_at
-from shadowq.version import USER_AGENT
 from shadowq_tools import cli
 from shadowq_tools.cli import doctor
 from shadowq_tools.local_cluster.cluster import LocalCluster
@@ -89,12 +91,23 @@ def test_sdks_at_two_managers(cluster: LocalCluster, sqs: Any, run: Any) -> None
     assert r"<script>\x9b2J/1" in text
 
 
-def test_the_client_of_celery_and_django_names_its_release(cluster: LocalCluster, sqs: Any, run: Any) -> None:
-    queue = Queue(sqs)
-    managers_at(Address.parse(cluster.endpoints["b"].replace("http", "shadowq"))).call(
-        "ReceiveMessage", QueueUrl=queue.url
-    )
-    assert [row["library"] for row in run("consumers", queue.name, "--json")["consumers"]] == [USER_AGENT]
+def test_the_client_of_celery_and_django_names_itself(cluster: LocalCluster, sqs: Any, run: Any) -> None:
+    queue = Queue(sqs, StatusRetentionSeconds=60)
+    client = managers_at(Address.parse(cluster.endpoints["b"].replace("http", "shadowq")))
+    client.call("ReceiveMessage", QueueUrl=queue.url)
+    (row,) = run("consumers", queue.name, "--json")["consumers"]
+    assert (row["library"], row["name"]) == (USER_AGENT, f"{socket.gethostname()}:{os.getpid()}")
+    queue.send("x")
+    client.call("ReceiveMessage", QueueUrl=queue.url)
+    assert run("messages", "list", queue.name, "--json")["messages"][0]["worker"] == f"127.0.0.1/{row['name']}"
+
+
+def test_doctor_points_to_dead_letters_that_are_no_finding(sqs: Any, run: Any) -> None:
+    dead = Queue(sqs)
+    Queue(sqs, RedrivePolicy=dead.takes_dead_letters())
+    dead.send("x")
+    wait_for(lambda: f"shadowq messages causes {dead.name}" in run("doctor"), WAIT_S)
+    assert kinds(run, dead) == []
 
 
 def test_findings_come_and_go(sqs: Any, run: Any) -> None:

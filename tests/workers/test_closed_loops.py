@@ -60,16 +60,12 @@ def test_no_error_is_logged_after_a_loop_has_closed(shadowq, step):
     assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_a_closed_loop_still_refuses_other_callbacks(shadowq):
+def test_other_errors_of_a_loop_are_still_logged(shadowq, caplog):
     async def use():
-        wrappers = []
-        for _ in range(2):
-            async with Client() as client:
-                await client.create_queue("q")
-            wrappers.append(asyncio.get_running_loop().call_soon_threadsafe)
-        assert wrappers[0] == wrappers[1]
-        return wrappers[0]
+        async with Client() as client:
+            asyncio.get_running_loop().call_soon(closed.call_soon_threadsafe, print)
+            await client.create_queue("q")
 
-    schedule = asyncio.run(use())
-    with pytest.raises(RuntimeError, match="closed"):
-        schedule(print)
+    (closed := asyncio.new_event_loop()).close()
+    asyncio.run(use())
+    assert "Event loop is closed" in caplog.text

@@ -1,7 +1,7 @@
 """``GET /admin/consumers`` and ``/admin/troubles``: who consumes a queue, and which queues are in trouble.
 
 Model: the manager that is asked collects the Signs of some queues from all managers, and queue_trouble.py judges them.
-To find the queues in trouble, it first asks each manager for its suspects: those that would be if it were the only one.
+To find the queues in trouble, it first asks each manager which queues look troubled by its own counts alone.
 Invariants: it costs nothing while nobody asks. An answer's size does not grow with the number of queues, and with many
 of them the searches become rarer. A notice names each manager whose consumers are not known.
 """
@@ -17,7 +17,7 @@ from typing import Final, get_args
 
 from distribution_manager.admin.handlers import AdminContext, Handlers
 from distribution_manager.admin.monitoring.activity import NAMED_MAX, SEARCHED_QUEUES_PER_SECOND, named_queues
-from distribution_manager.admin.monitoring.queue_trouble import Judge, added, dead_letter_queue
+from distribution_manager.admin.monitoring.queue_trouble import TroubleRules, added, dead_letter_queue
 from distribution_manager.admin.route_dispatch import Call, handles
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.queue_config.pause_attributes import pause_of
@@ -40,9 +40,10 @@ from shadowq.telemetry.logs import printable
 
 MANAGER_SECONDS_MAX: Final = 3.0
 SEARCH_SECONDS_MAX: Final = MANAGER_SECONDS_MAX - 1.0
-"""If a search takes longer, the answer has what the one before has found."""
+"""If a search takes longer, the answer uses the previous search's result."""
 SUSPECTS_MAX: Final = NAMED_MAX
-"""Of each kind: paused, with failing consumers, and without any. The last two fit into a URL with the named queues."""
+"""At most this many queues are reported as paused, as failing, and as without a consumer. The names of the last two
+kinds must fit into one URL."""
 
 
 class ConsumersApi(Handlers):
@@ -89,7 +90,7 @@ class ConsumersApi(Handlers):
         return [self._flow(queue, reports) for queue in queues]
 
     async def _ask_all(self, query: SignsQuery) -> dict[str, OwnSigns | None]:
-        """By manager; None if it gives no report. One that runs without being in etcd may have consumers, too."""
+        """Returns each manager's report, or None if it gave none. One that etcd lacks may have consumers, too."""
         me, request = self._core.config.manager, routes.OWN_SIGNS(query)
         others = {name: record.address for name, record in self._core.directory.managers.items() if name != me}
         asked = asyncio.gather(*(self._ask_manager(one, request, MANAGER_SECONDS_MAX) for one in others.values()))
@@ -105,16 +106,20 @@ class ConsumersApi(Handlers):
         trouble = judge.trouble(queue, signs, takes_dead_letters=queue.name in self._dead_letter_queues)
         return {"name": queue.name, "trouble": trouble, "per_second": added(one["per_second"] for one in signs)}
 
-    def _judge(self, watched_s: float) -> Judge:
-        return Judge(self._registry.window_s, self._absent_s, watched_s, self._queues.unix_ms)
+    def _judge(self, watched_s: float) -> TroubleRules:
+        return TroubleRules(self._registry.window_s, self._absent_s, watched_s, self._queues.unix_ms)
 
     def _notices(self, reports: dict[str, OwnSigns | None]) -> list[str]:
         watched_s, newest = min((report["watched_s"], name) for name, report in reports.items() if report)
-        return [
-            f"the consumers of {name} are missing: it does not answer, or runs an older release"
-            for name in sorted(reports)
-            if not reports[name]
-        ] + [f"{newest} knows only the consumers of the last {watched_s:.0f} s"] * (watched_s < self._absent_s)
+        since_s = self._registry.clock() - self._absent_s
+        missing = {name for name, at_s in self._registry.departed.items() if at_s > since_s}
+        missing |= {name for name, report in reports.items() if not report}
+        notices = [
+            f"the consumers of {name} are missing: it is away, or runs an older release" for name in sorted(missing)
+        ]
+        if watched_s < self._absent_s and not missing:
+            notices.append(f"{newest} knows only the consumers of the last {watched_s:.0f} s")
+        return notices
 
     # --- what this manager knows -----------------------------------------------------------------------------------
 
@@ -161,28 +166,31 @@ class ConsumersApi(Handlers):
 
     def _signs(self, queue: QueueMetadata) -> Signs:
         tally, now_s, window_s = self._tally(queue), self._registry.clock(), self._registry.window_s
-        held, waiting, oldest_ms = list[int](), 0, 0
+        held, waiting, in_flight, oldest_ms = list[int](), 0, 0, 0
         for owner in filter(None, map(self._core.ownership.owners.get, queue.shard_keys)):
             if (leader := owner.leader) is not None and (summary := leader.summary) is not None:
                 held.append(summary.held)
+                in_flight += summary.in_flight
                 if summary.ready > summary.dead_letters:
                     waiting, oldest_ms = waiting + summary.ready, max(oldest_ms, leader.summaries.oldest_age_ms())
                 if leader.summaries.is_outdated:
                     self._driver.enter()
                     leader.renew_summary()
-        ages = tally.idle_s(now_s), now_s - tally.handled_s, now_s - tally.retried_s
-        idle_s, handled_s, retried_s = (None if age == math.inf else age for age in ages)
+        ages = tally.idle_s(now_s), now_s - tally.deleted_at_s, now_s - tally.retried_at_s, now_s - tally.dead_at_s
+        idle_s, deleted_ago_s, retried_ago_s, dead_ago_s = (None if age == math.inf else age for age in ages)
         return {
             "counts": tally.totals(now_s, window_s),
             "per_second": tally.totals(now_s, window_s, per_second=True),
             "idle_s": idle_s,
-            "handled_s": handled_s,
-            "retried_s": retried_s,
-            "unhandled": tally.unhandled,
+            "deleted_ago_s": deleted_ago_s,
+            "retried_ago_s": retried_ago_s,
+            "dead_ago_s": dead_ago_s,
+            "undeleted": tally.undeleted,
             "break_s": tally.break_s,
             "visit_s": max(0.0, tally.seen_s - tally.back_s),
             "held": sum(held) if held else None,
             "waiting": waiting,
+            "in_flight": in_flight,
             "oldest_s": oldest_ms / 1000 - int(queue.attributes.get("DelaySeconds", 0)),
         }
 
@@ -210,8 +218,8 @@ class ConsumersApi(Handlers):
             elif self._is_worth_judging(queue):
                 signs = self._signs(queue)
                 trouble = judge.trouble(queue, [signs], takes_dead_letters=queue.name in targets)
-                if trouble and trouble["state"] == "no-consumer":  # messages in flight hint at consumers elsewhere
-                    waiting.append((-signs["oldest_s"] * (signs["held"] == signs["waiting"]), queue.name))
+                if trouble and trouble["state"] == "no-consumer":
+                    waiting.append((-signs["oldest_s"], queue.name))
                 elif trouble:
                     failing.append((-signs["counts"]["dead_letters"] - signs["counts"]["retried"], queue.name))
         self._suspects = [[name for _, name in sorted(kind)[: SUSPECTS_MAX + 1]] for kind in (failing, waiting)]

@@ -2,14 +2,14 @@
 
 Model: a queue has at most one trouble, the first that applies of: paused, failing with dead letters, never deleted,
 failing with retries, no consumer. The last three do not apply to dead-letter queues, which people only look into.
-Invariant: that nobody does something is said only if every manager has watched for long enough.
+Invariant: a queue is reported as never deleted or without a consumer only if every manager has watched for long enough.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Iterable
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.queue_config.pause_attributes import pause_of
@@ -17,21 +17,26 @@ from distribution_manager.core.queue_config.queue_attributes import redrive_poli
 from shadowq.admin.consumers import Rates, Signs, Trouble
 from shadowq.admin.status import pause_text
 
-DEAD_SHARE_MIN: Final = 0.001
-"""Of the deliveries. A busy queue that is well has a dead letter now and then."""
-RETRY_SHARE_MIN: Final = 0.25
+DEAD_SHARE_MIN: Final = 0.05
+"""A queue is failing if at least this share of its deliveries end as dead letters."""
+MANY_DEAD, MANY_DEAD_SHARE_MIN = 10, 0.001
+"""It is also failing with this many, at a lower share. A healthy, busy queue has a dead letter now and then."""
 RETRIES_MIN: Final = 10
-UNHANDLED_MIN: Final = 3
+RETRY_SHARE_MIN: Final = 0.25
+DONE_SHARE_MIN: Final = 0.75
+"""Retries are no trouble while this share of the first deliveries is deleted: some consumers defer every message."""
+UNDELETED_MIN: Final = 3
 """Fewer messages may come back just because one consumer has died."""
 BREAK_S_MAX: Final = 25 * 3_600
 VISIT_SHARE_MAX: Final = 0.25
-"""Consumers are periodic if their last visit was so short, compared with a break of at most BREAK_S_MAX before it."""
+"""Consumers are periodic if their last visit took at most this share of the break before it."""
+_COUNTS: Final = ("received", "retried", "deleted", "dead_letters")
 
 
-class Judge(NamedTuple):
-    """``window_s``: of the counts. ``absent_s``: how long messages may wait without a consumer.
+class TroubleRules(NamedTuple):
+    """The counts cover one to two ``window_s``. Messages may wait for ``absent_s`` without a consumer.
 
-    ``watched_s``: for so long all managers have seen all consumers; 0 if one is silent.
+    All managers have watched for ``watched_s``, which is 0 if one is silent.
     """
 
     window_s: float
@@ -40,55 +45,50 @@ class Judge(NamedTuple):
     unix_ms: int
 
     def trouble(self, queue: QueueMetadata, signs: list[Signs], *, takes_dead_letters: bool) -> Trouble | None:
-        """``signs``: of each manager that has answered."""
+        """``signs`` has an item for each manager that has answered."""
         name, counts = queue.name, added(one["counts"] for one in signs)
-        received, retried, dead = (int(counts[key]) for key in ("received", "retried", "dead_letters"))
+        received, retried, deleted, dead = (int(counts[key]) for key in _COUNTS)
         if pause := pause_of(queue.attributes, self.unix_ms):
             remedy = f"It accepts sends, and delivers nothing. To resume it: shadowq unpause {name}"
             return {"state": "paused", "problem": pause_text(pause), "remedy": remedy}
-        stop = f"To stop deliveries until the consumers are fixed: shadowq pause {name}"
-        if dead and dead >= DEAD_SHARE_MIN * received:
-            target = dead_letter_queue(queue)
-            problem = f"messages are failing: {dead:,} dead-lettered in {received:,} recent deliveries"
-            remedy = f"They are in {target}. {stop}" if target else stop
-            return {"state": "failing", "problem": problem, "remedy": remedy}
-        return None if takes_dead_letters else self._of_consumers(signs, received, retried, stop)
-
-    def _of_consumers(self, signs: list[Signs], received: int, retried: int, stop: str) -> Trouble | None:
-        if {one["held"] for one in signs} - {None} == {0}:  # whatever went wrong has passed
+        stop = f". To stop deliveries until the fix: shadowq pause {name}" if 2 * deleted <= received else ""
+        has_many_dead = dead > 0 and dead >= (MANY_DEAD_SHARE_MIN if dead >= MANY_DEAD else DEAD_SHARE_MIN) * received
+        if has_many_dead or self._is_without_success(signs, "dead_ago_s"):
+            detail = (
+                f"{dead:,} dead-lettered in {received:,} recent deliveries" if dead else "the last was dead-lettered"
+            )
+            remedy = f"To see why: shadowq messages causes {dead_letter_queue(queue) or name}{stop}"
+            return {"state": "failing", "problem": f"messages are failing: {detail}", "remedy": remedy}
+        if takes_dead_letters or {one["held"] for one in signs} - {None} == {0}:
             return None
-        if self._is_never_deleted(signs):
-            problem = "messages are received, but never deleted: they come back when their visibility timeout ends"
-            remedy = "Check the consumers: they may crash, not delete, or need a longer VisibilityTimeout."
-            return {"state": "never-deleted", "problem": problem, "remedy": f"{remedy} {stop}"}
-        if retried >= max(RETRIES_MIN, RETRY_SHARE_MIN * received):
+        remedy = f"Check the consumers' logs, and workers' errors: shadowq messages causes {name}{stop}"
+        if sum(one["undeleted"] for one in signs) >= UNDELETED_MIN and self._is_without_success(signs, "retried_ago_s"):
+            problem = "messages are received, but never deleted: consumers fail, crash, or exceed the VisibilityTimeout"
+            return {"state": "never-deleted", "problem": problem, "remedy": remedy}
+        if retried >= max(RETRIES_MIN, RETRY_SHARE_MIN * received) and deleted < DONE_SHARE_MIN * (received - retried):
             problem = f"messages are failing: {retried:,} of {received:,} recent deliveries were retries"
-            return {"state": "failing", "problem": problem, "remedy": f"Check the consumers' logs. {stop}"}
-        if self._is_abandoned(signs):
-            problem = f"messages wait and nobody is polling: {sum(one['waiting'] for one in signs):,} can be received"
-            remedy = "Start its consumers, or check their queue URL and their key: shadowq log --errors"
-            return {"state": "no-consumer", "problem": problem, "remedy": remedy}
-        return None
+            return {"state": "failing", "problem": problem, "remedy": remedy}
+        return self._without_consumer(signs)
 
-    def _is_never_deleted(self, signs: list[Signs]) -> bool:
-        """Only a message that has come back counts. So a long task within its timeout does not."""
-        handled_s = min((_age(one["handled_s"]) for one in signs), default=math.inf)
-        retried_s = min((_age(one["retried_s"]) for one in signs), default=math.inf)
-        return (
-            sum(one["unhandled"] for one in signs) >= UNHANDLED_MIN
-            and retried_s < self.absent_s
-            and handled_s > retried_s + self.window_s
-            and self.watched_s > self.window_s
+    def _is_without_success(self, signs: list[Signs], failure: Literal["dead_ago_s", "retried_ago_s"]) -> bool:
+        """Whether nothing was deleted since shortly before the last failure. So a slow queue does not flicker."""
+        failed_s, deleted_s = (
+            min((_age(one[key]) for one in signs), default=math.inf) for key in (failure, "deleted_ago_s")
         )
+        return failed_s < self.absent_s and deleted_s > failed_s + self.window_s and self.watched_s > self.window_s
 
-    def _is_abandoned(self, signs: list[Signs]) -> bool:
-        """A periodic consumer may stay away for twice its last break."""
-        if self.watched_s < self.absent_s or not any(one["waiting"] for one in signs):
-            return False
+    def _without_consumer(self, signs: list[Signs]) -> Trouble | None:
+        """A consumer with a message in flight may be busy. A periodic one may stay away for twice its last break."""
+        is_old = any(one["waiting"] and one["oldest_s"] >= self.absent_s for one in signs)
+        if not is_old or self.watched_s < self.absent_s or any(one["in_flight"] for one in signs):
+            return None
         last = min(signs, key=lambda one: _age(one["idle_s"]))
         is_periodic = last["visit_s"] / VISIT_SHARE_MAX < last["break_s"] <= BREAK_S_MAX
-        is_overdue = _age(last["idle_s"]) >= max(self.absent_s, 2 * last["break_s"] * is_periodic)
-        return is_overdue and any(one["waiting"] and one["oldest_s"] >= self.absent_s for one in signs)
+        if _age(last["idle_s"]) < max(self.absent_s, 2 * last["break_s"] if is_periodic else 0):
+            return None
+        problem = f"messages wait and nobody is polling: {sum(one['waiting'] for one in signs):,} can be received"
+        remedy = "Start its consumers, or check their queue URL and their key: shadowq log --errors"
+        return {"state": "no-consumer", "problem": problem, "remedy": remedy}
 
 
 def _age(seconds: float | None) -> float:
@@ -98,12 +98,12 @@ def _age(seconds: float | None) -> float:
 def added(parts: Iterable[Rates]) -> Rates:
     total: Rates = {"received": 0, "retried": 0, "deleted": 0, "dead_letters": 0}
     for part in parts:
-        for key in ("received", "retried", "deleted", "dead_letters"):
+        for key in _COUNTS:
             total[key] = round(total[key] + part[key], 3)
     return total
 
 
 def dead_letter_queue(queue: QueueMetadata) -> str:
-    """Its name, or ""."""
+    """Returns the name of the queue's dead-letter queue, or "" if it has none."""
     text = queue.attributes.get("RedrivePolicy")
     return ((text and redrive_policy(text)) or ("", 0))[0]

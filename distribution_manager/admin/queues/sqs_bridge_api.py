@@ -191,8 +191,7 @@ class Transfers:
             for part in parts
         )
         refusals = [refusal for answer in answers for refusal in answer]
-        consumer = self.consumer(queue)
-        (consumer.deleted if seconds is None else consumer.handled)(refusals)
+        self.consumer(queue).deleted(refusals if seconds is None else [])
         return [receipt for receipt, refusal in zip(receipts, refusals, strict=True) if refusal is not None]
 
 

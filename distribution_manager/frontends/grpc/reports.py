@@ -54,7 +54,7 @@ async def carry_out(caller: Caller, batch: list[pb.Report], lease_ms: int) -> li
                 call.used.deleted = caller.consumer(queue).deleted(reasons).count(None)
             else:
                 reasons = await queues.report(queue, receipts, valid, caller.principal)
-                caller.consumer(queue).handled(reasons)
+                caller.consumer(queue).count()
         errors = [None if reason is None else refused(reason) for reason in reasons]
     except CallError as error:
         errors = [error] * len(receipts)

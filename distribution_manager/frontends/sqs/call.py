@@ -48,6 +48,7 @@ from distribution_manager.queues.retry_headers import Invocation, invocation_of
 from distribution_manager.queues.service import QueueService
 from distribution_manager.request_log import HUNG_UP, RequestLog, RequestRecord, shortened
 from distribution_manager.usage.counts import Counts
+from shadowq.client.identity import WORKER_HEADER
 from shadowq.protocol.commands import FIRST_ATTEMPT
 from shadowq.protocol.limits import VISIBILITY_SECONDS_MAX
 from shadowq.text.quoting import excerpt
@@ -158,8 +159,9 @@ class Call(msgspec.Struct, eq=False):
         return invocation
 
     def consumer(self, queue: QueueMetadata) -> Consumer:
-        record, agent = self.record, self.request.headers.get("user-agent", "")
-        return self.queues.consumers.find(queue.queue_id, record.key, record.client, record.forwarded_for, "", agent)
+        record, headers = self.record, self.request.headers
+        name, agent = headers.get(WORKER_HEADER, ""), headers.get("user-agent", "")
+        return self.queues.consumers.find(queue.queue_id, record.key, record.client, record.forwarded_for, name, agent)
 
     def begin_change(self) -> Invocation:
         """For an operation that could undo a later one. Raises SqsError if its client has given it up."""

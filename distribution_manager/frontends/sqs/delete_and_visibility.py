@@ -107,10 +107,10 @@ def change_message_visibility(call: Call, queue: QueueMetadata, request: ChangeM
                 raise invalid_value(seconds, "VisibilityTimeout", TOTAL_TOO_LONG)
             raise refusal_error(refusal, receipt)
 
-    changing = call.queues.change_visibility(
+    call.consumer(queue).count()
+    return call.queues.change_visibility(
         queue, [receipt], [seconds * 1000], call.principal, progress, invocation=call.begin_change()
-    )
-    return changing.then(call.consumer(queue).handled).then(answer)
+    ).then(answer)
 
 
 def change_message_visibility_batch(
@@ -140,10 +140,10 @@ def change_message_visibility_batch(
     def answer(refusals: list[RefusalReason | None]) -> BatchResult:
         return _batch_result(ids, receipts, refusals, failed, refusal_error if queue.fifo else _gone_error)
 
-    changing = call.queues.change_visibility(
+    call.consumer(queue).count()
+    return call.queues.change_visibility(
         queue, receipts, timeouts_ms, call.principal, progress, invocation=call.begin_change()
-    )
-    return changing.then(call.consumer(queue).handled).then(answer)
+    ).then(answer)
 
 
 async def purge_queue(call: Call, request: QueueRequest) -> None:

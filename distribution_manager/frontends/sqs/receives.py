@@ -8,6 +8,7 @@ give it to that client's retry, too (machine/idempotency/retries.py).
 
 from __future__ import annotations
 
+import re
 import time
 from functools import partial
 from hashlib import sha256
@@ -35,10 +36,12 @@ from distribution_manager.queues.message_validation import (
 )
 from distribution_manager.queues.results import Message
 from distribution_manager.queues.retry_headers import Invocation, first_attempts
+from shadowq.client.identity import WORKER_HEADER
 from shadowq.protocol.commands import UNNUMBERED
 from shadowq.protocol.limits import RECEIVE_MESSAGES_MAX, WAIT_SECONDS_MAX
 from shadowq.protocol.transfers import LOAN_ATTRIBUTE
 
+_is_worker_name = re.compile(r"[!-~]{1,128}").fullmatch
 SYSTEM_ATTRIBUTES = frozenset(
     {
         "All",
@@ -104,6 +107,7 @@ def _receive(  # noqa: PLR0917 - a call with keywords is slow
     call: Call, queue: QueueMetadata, count: int, wait_ms: int, invocation: Invocation, attempt_id: str = ""
 ) -> Later[list[Message]]:
     visibility = call.asked.visibility_timeout
+    worker = call.request.headers.get(WORKER_HEADER)
     receive = call.queues.receive(
         queue,
         call.principal,
@@ -111,7 +115,7 @@ def _receive(  # noqa: PLR0917 - a call with keywords is slow
         visibility_timeout_ms=None if visibility is None else visibility * 1000,
         wait_ms=wait_ms,
         attempt_id=attempt_id,
-        client=call.request.remote,
+        client=f"{call.request.remote}/{worker}" if worker and _is_worker_name(worker) else call.request.remote,
         as_loan=LOAN_ATTRIBUTE in (call.asked.message_attribute_names or ()),
         conditions=call.conditions,
         invocation=invocation,

@@ -29,6 +29,7 @@ from distribution_manager.later import Later
 from distribution_manager.queues.errors import InvalidMessageError, OperationRefusedError, drop_tracebacks
 from distribution_manager.queues.message_validation import messages_max
 from distribution_manager.queues.results import RefusalReason
+from shadowq.client.identity import WORKER_HEADER
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.limits import BUNDLE_MESSAGES_MAX, KIB
 
@@ -74,6 +75,8 @@ class Bundles:
     def add(self, bundling: Bundling, call: Call) -> None:
         self.driver.count_call()
         key: tuple[object, ...] = call.action, call.asked.queue_url, call.principal, call.request.remote
+        if worker := call.request.headers.get(WORKER_HEADER):
+            key += (worker,)
         if call.conditions:
             key += tuple(call.conditions.items())
         if (found := self._waiting.get(key)) is not None:

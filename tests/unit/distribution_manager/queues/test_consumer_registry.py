@@ -81,12 +81,12 @@ def test_a_long_stream_is_no_break_but_an_absence_is(registry: Registry) -> None
 
 
 @pytest.mark.parametrize(
-    ("delivery", "receive_count", "retries"),
-    [(1, 1, 0), (2, 2, 1), (1, 6, 0), (5, 1, 0), (9, 2, 0)],
-    ids=["first", "second", "a dead letter", "snoozed", "snoozed after a failure"],
+    ("delivery", "receive_count", "accounted", "retries"),
+    [(1, 1, 0, 0), (2, 2, 0, 1), (1, 6, 0, 0), (5, 1, 4, 0), (9, 2, 8, 0), (4, 2, 2, 1)],
+    ids=["first", "second", "a dead letter", "snoozed", "snoozed after a failure", "given back, and then lost"],
 )
-def test_what_is_a_retry(registry: Registry, delivery: int, receive_count: int, retries: int) -> None:
-    received = Received(1, delivery, (1, 1, 0), Content("x"), 0, receive_count, 0)
+def test_what_is_a_retry(registry: Registry, delivery: int, receive_count: int, accounted: int, retries: int) -> None:
+    received = Received(1, delivery, (1, 1, 0), Content("x"), 0, receive_count, 0, accounted=accounted)
     registry.of().received([message_from("0123456789abcdef/0", received)])
     assert registry.queues["q"].totals(registry.now_s, 30)["retried"] == retries
 
@@ -102,6 +102,21 @@ def test_a_client_with_many_names_hides_nobody(registry: Registry) -> None:
     assert queue.totals(registry.now_s, 30)["deleted"] == 10 * CONSUMERS_PER_QUEUE_MAX
     registry.now_s += 61
     assert registry.of("new") in queue.consumers.values()
+
+
+def test_after_a_deploy_the_new_consumers_are_listed_as_polling(registry: Registry) -> None:
+    for number in range(70):
+        registry.of(f"old {number}").count()
+    for number in range(70):
+        registry.of(f"new {number}").attend(1)
+    assert sum(one.polls for one in registry.queues["q"].consumers.values()) == 70
+
+
+def test_a_manager_that_leaves_ends_the_claim_to_have_seen_all(registry: Registry) -> None:
+    registry.tidy({"a", "b"})
+    registry.now_s += 500
+    registry.tidy({"a"})
+    assert (registry.watched_s, list(registry.departed)) == (0, ["b"])
 
 
 def test_a_full_registry_still_sees_the_polls_of_other_queues(
@@ -125,5 +140,6 @@ def test_a_queue_without_room_ends_the_claim_to_have_seen_all(
     registry.of(queue="s").attend(1)
     assert (registry.watched_s, set(registry.queues)) == (0, {"q", "r"})
     registry.existing.remove("q")
+    registry.tidy(set())
     registry.of(queue="s")
     assert set(registry.queues) == {"r", "s"}

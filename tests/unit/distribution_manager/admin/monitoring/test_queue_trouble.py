@@ -11,27 +11,27 @@ from msgspec.structs import replace
 
 from distribution_manager.admin.monitoring.activity import NAMED_MAX, ActivityApi
 from distribution_manager.admin.monitoring.consumers_api import SUSPECTS_MAX, ConsumersApi
-from distribution_manager.admin.monitoring.queue_trouble import Judge, added
+from distribution_manager.admin.monitoring.queue_trouble import TroubleRules, added
 from distribution_manager.admin.queues.queues_api import QueuesApi
 from distribution_manager.admin.route_dispatch import Call, RefusalError
 from distribution_manager.core.cluster.records import ManagerRecord
 from distribution_manager.usage.meter import Meter
 from tests.unit.distribution_manager.memory_manager import MemoryManager, start_memory_manager
 
-JUDGE = Judge(window_s=30, absent_s=300, watched_s=9_999, unix_ms=2_000_000)
+JUDGE = TroubleRules(window_s=30, absent_s=300, watched_s=9_999, unix_ms=2_000_000)
 PAUSED = {"Paused": "true", "PausedBy": "ada", "PauseReason": "bad\x1b[2J deploy", "PausedAt": "1000"}
 WAITING = {"held": 5, "waiting": 5, "oldest_s": 400}
-COMING_BACK = {"held": 5, "unhandled": 3, "retried_s": 1, "idle_s": 0}
+COMING_BACK = {"held": 5, "undeleted": 3, "retried_ago_s": 1, "idle_s": 0}
 
 
 def signs(**given: float) -> Any:
     counts = {key: given.pop(key, 0) for key in added([])}
-    nothing = dict.fromkeys(("idle_s", "handled_s", "retried_s", "held"))
-    zeros = dict.fromkeys(("unhandled", "break_s", "visit_s", "waiting", "oldest_s"), 0)
+    nothing = dict.fromkeys(("idle_s", "deleted_ago_s", "retried_ago_s", "dead_ago_s", "held"))
+    zeros = dict.fromkeys(("undeleted", "break_s", "visit_s", "waiting", "in_flight", "oldest_s"), 0)
     return {"counts": counts, "per_second": counts, **nothing, **zeros, **given}
 
 
-def trouble(*managers: dict[str, Any], judge: Judge = JUDGE, dead: bool = False, **attributes: str) -> Any:
+def trouble(*managers: dict[str, Any], judge: TroubleRules = JUDGE, dead: bool = False, **attributes: str) -> Any:
     queue: Any = SimpleNamespace(name="orders", attributes=attributes)
     return judge.trouble(queue, [signs(**one) for one in managers], takes_dead_letters=dead) or {"state": None}
 
@@ -40,12 +40,18 @@ CASES: dict[str, tuple[str | None, list[dict[str, Any]]]] = {
     "unused": (None, [{}]),
     "dead letters, seen apart from the receives": ("failing", [{"dead_letters": 1}, {"received": 3}]),
     "a rare dead letter": (None, [{"dead_letters": 1, "received": 5_000}]),
-    "many retries": ("failing", [{"received": 40, "retried": 10, "handled_s": 0, "held": 1}]),
-    "a small share of retries": (None, [{"received": 400, "retried": 40, "handled_s": 0}]),
-    "a few retries": (None, [{"received": 4, "retried": 3, "handled_s": 0}]),
+    "one poison message": (None, [{"dead_letters": 1, "dead_ago_s": 1, "received": 500, "deleted_ago_s": 0}]),
+    "one function of many": ("failing", [{"dead_letters": 10, "received": 5_000, "deleted_ago_s": 0}]),
+    "a slow queue, between two dead letters": ("failing", [{"dead_ago_s": 90, "held": 0}]),
+    "a slow queue that has had a success since": (None, [{"dead_ago_s": 90}, {"deleted_ago_s": 80}]),
+    "every message is deferred once": (None, [{"received": 110, "retried": 55, "deleted": 54, "deleted_ago_s": 0}]),
+    "busy with a long message": (None, [WAITING | {"in_flight": 1}, {"idle_s": 301}]),
+    "many retries": ("failing", [{"received": 40, "retried": 10, "deleted_ago_s": 0, "held": 1}]),
+    "a small share of retries": (None, [{"received": 400, "retried": 40, "deleted_ago_s": 0}]),
+    "a few retries": (None, [{"received": 4, "retried": 3, "deleted_ago_s": 0}]),
     "coming back": ("never-deleted", [COMING_BACK]),
-    "coming back rarely": ("never-deleted", [COMING_BACK | {"retried_s": 200}]),
-    "deleted at another manager": (None, [COMING_BACK, {"handled_s": 5}]),
+    "coming back rarely": ("never-deleted", [COMING_BACK | {"retried_ago_s": 200}]),
+    "deleted at another manager": (None, [COMING_BACK, {"deleted_ago_s": 5}]),
     "purged since": (None, [COMING_BACK | {"held": 0}]),
     "a long task": (None, [{"held": 1, "received": 1, "idle_s": 900, "oldest_s": 900}]),
     "never polled": ("no-consumer", [WAITING, {}]),
@@ -77,6 +83,11 @@ def test_a_pause_explains_everything_until_it_ends() -> None:
     assert found["problem"] == r"paused by ada since 1970-01-01T00:16:40Z: bad\x1b[2J deploy"
     assert found["remedy"].endswith("shadowq unpause orders")
     assert trouble(WAITING, **PAUSED, PausedUntil="1500")["state"] == "no-consumer"
+
+
+def test_a_pause_is_advised_only_while_most_deliveries_fail() -> None:
+    assert "shadowq pause orders" in trouble({"dead_letters": 50, "received": 410})["remedy"]
+    assert "pause" not in trouble({"dead_letters": 50, "received": 410, "deleted": 400})["remedy"]
 
 
 async def with_queues(count: int) -> tuple[MemoryManager, ConsumersApi]:
@@ -127,8 +138,13 @@ async def test_texts_are_printable_and_missing_managers_are_named() -> None:
     )
     found = await consumers._consumers(call(queue="q000"))
     assert [(row["name"], row["library"]) for row in found["consumers"]] == [(r"a\x1b[2J", r"\udcff\u202e/1")]
-    assert "m knows only the consumers of the last" in found["notices"][0]
-    assert "the consumers of old are missing" in found["notices"][1]
+    assert "the consumers of old are missing" in found["notices"][0]
+    manager.queues.consumers.tidy({"m", "old"})
+    del manager.core.directory.managers["old"]
+    manager.queues.consumers.tidy({"m"})
+    assert (await consumers._consumers(call(queue="q000")))["notices"] == found["notices"]
+    manager.queues.consumers.tidy({"m", "old"})
+    assert "m knows only the consumers of the last" in (await consumers._consumers(call(queue="q000")))["notices"][0]
     assert json.dumps(found, allow_nan=False)
     with pytest.raises(RefusalError, match="there is no queue 'nope'"):
         await consumers._consumers(call(queue="nope"))
