@@ -108,8 +108,11 @@ class WaitingReceives:
 
     def expected(self, now_ms: int) -> int:
         """The estimate; but one message if only time has made some visible. ``now_ms`` is the shard's time."""
-        due = self.summary is not None and 0 < self.summary.next_ready_ms <= now_ms
-        return 1 if due and self.estimate <= 0 and not self._under_way else self.estimate
+        summary = self.summary
+        if summary is None or self.estimate > 0 or not 0 < summary.next_ready_ms <= now_ms:
+            return self.estimate
+        # the estimate leaves out the sends to a paused queue, so they must not keep its end from being noticed
+        return 1 if all(summary.paused and change > 0 for _, change in self._under_way) else self.estimate
 
     def admit(self, now_ms: int, promised: int) -> list[Request]:
         """Returns the receives that will probably find messages, to be put into the log.
