@@ -55,7 +55,9 @@ def implied_by_pause(
     if version < versions.PAUSES and any(map(changes.get, PAUSE_SETTINGS)):
         raise InvalidAttributeError(PAUSED, "This needs release 0.5 in the whole cluster: shadowq upgrade --finish")
     if (until := changes.get(PAUSED_UNTIL)) and not 0 < int(until) - unix_ms / 1000 <= PAUSE_DAYS_MAX * 86_400:
-        raise InvalidAttributeError(PAUSED_UNTIL, f"Must be in the future, by at most {PAUSE_DAYS_MAX} days.")
+        raise InvalidAttributeError(
+            PAUSED_UNTIL, f"It, or its tag, must be in the future, by at most {PAUSE_DAYS_MAX} days."
+        )
     if PAUSED not in changes:
         return {}
     stamps = {PAUSED_BY: author(principal), PAUSED_AT: str(unix_ms // 1000)}

@@ -58,7 +58,13 @@ from distribution_manager.queues.pause_validation import author, check_is_paused
 from distribution_manager.queues.record_limits import check_growth
 from distribution_manager.queues.retry_headers import NO_INVOCATION, Invocation
 from distribution_manager.queues.shard_calls import together
-from distribution_manager.queues.tags import attributes_in, attributes_without, check_tags, is_own_tag, with_pause_tags
+from distribution_manager.queues.tags import (
+    attributes_in,
+    attributes_without,
+    changed_attributes,
+    check_tags,
+    is_own_tag,
+)
 from distribution_manager.queues.task_checks import Asker
 from distribution_manager.queues.text_validation import is_queue_name
 from shadowq.protocol import versions
@@ -210,7 +216,8 @@ class QueueService(MessageCalls):
         given.pop("FifoQueue", None)  # it is part of the name, and never changes
         set_tags = {key: value for key, value in tags.items() if value is not None}
         check_tags(set_tags)
-        given = attributes_in(with_pause_tags(tags, queue.tags)) | given
+        is_paused = pause_of(queue.attributes, self.unix_ms) is not None
+        given = changed_attributes(tags, queue.tags, is_paused=is_paused) | given
         removed_tags = [key for key, value in tags.items() if value is None]
         changes = {**attributes_without(removed_tags, queue.tags), **given, **implied_by(given, queue.attributes)}
         changes |= implied_by_pause(changes, principal, self.unix_ms, self._cluster.version)

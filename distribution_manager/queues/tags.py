@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from distribution_manager.core.queue_config import queue_attributes as meaning
-from distribution_manager.core.queue_config.pause_attributes import PAUSE_SETTINGS
+from distribution_manager.core.queue_config.pause_attributes import PAUSE_SETTINGS, PAUSED
 from distribution_manager.queues.attribute_validation import check_attributes
 from distribution_manager.queues.errors import InvalidAttributeError, InvalidTagError
 from distribution_manager.queues.text_validation import find_invalid_character
@@ -64,11 +64,21 @@ def attributes_in(tags: Mapping[str, str]) -> dict[str, str]:
     return found
 
 
-def with_pause_tags(changes: Mapping[str, str | None], before: Mapping[str, str]) -> dict[str, str]:
-    """The tags that these changes set. Tools send only those that differ, so the tags of a pause count together."""
-    is_pause = any(meaning.TAGS.get(key.lower()) in PAUSE_SETTINGS and value for key, value in changes.items())
-    kept = {key: value for key, value in before.items() if is_pause and meaning.TAGS.get(key.lower()) in PAUSE_SETTINGS}
-    return {key: value for key, value in {**kept, **changes}.items() if value is not None}
+def changed_attributes(
+    changes: Mapping[str, str | None], before: Mapping[str, str], *, is_paused: bool
+) -> dict[str, str]:
+    """The attributes that these changes of tags set. ``before`` has the queue's tags.
+
+    Tools send only the tags that differ. So the reason and the end of a pause wait in their tags until it begins.
+    """
+    found = attributes_in({key: value for key, value in changes.items() if value is not None})
+    if found.get(PAUSED):
+        changed = {key.lower() for key in changes}
+        kept = {key.lower(): value for key, value in before.items() if key.lower() not in changed}
+        return attributes_in({key: kept[key] for key in kept if meaning.TAGS.get(key) in PAUSE_SETTINGS}) | found
+    return (
+        found if is_paused or PAUSED in found else {name: found[name] for name in found if name not in PAUSE_SETTINGS}
+    )
 
 
 def attributes_without(tags: Collection[str], before: Collection[str] = ()) -> dict[str, str | None]:

@@ -134,6 +134,17 @@ def test_a_pause_by_its_tag_alone_gets_the_end_that_the_other_tags_name(sqs):
     assert (queue.get("PausedUntil"), queue.get("PauseReason")) == (until, "soon")
 
 
+@pytest.mark.parametrize("by_operator", [True, False])
+def test_the_tag_of_the_reason_neither_pauses_nor_resumes(sqs, by_operator):
+    queue = Queue(sqs)
+    sqs.tag_queue(QueueUrl=queue.url, Tags={"shadowq:paused": str(not by_operator)})
+    queue.set(Paused=by_operator)
+    sqs.tag_queue(QueueUrl=queue.url, Tags={"shadowq:pause-reason": "new"})
+    assert pause_of(queue).get("PauseReason") == ("new" if by_operator else None)
+    sqs.tag_queue(QueueUrl=queue.url, Tags={"ShadowQ:Paused": str(by_operator)})
+    assert bool(pause_of(queue)) == by_operator
+
+
 def test_declaring_a_queue_again_leaves_its_pause(dev, sqs):
     url = sqs.create_queue(QueueName="q", Attributes={"Paused": "true"})["QueueUrl"]
     sqs.send_message(QueueUrl=url, MessageBody="x")
