@@ -40,14 +40,16 @@ _ID = re.compile(
     re.VERBOSE | re.IGNORECASE,
 )
 _STATUS = re.compile(
-    r"""( \b (?: (?:status|status_code|code|HTTP|HTTP[ ]Error) [\s:=]{1,3} [1-5]\d\d | errno[ ]\d{1,3} ) (?![.,-]?\w)
-        | \b [45]\d\d [ ] (?:Client|Server) [ ] Error )""",
+    r"""( \b (?: (?:status|status_code|code|HTTP|(?:HTTP|Client|Server)[ ]Error) [\s:='"]{1,4} [1-5]\d\d
+               | errno[ ]\d{1,3} ) (?![.,-]?\w)
+        | \b [45]\d\d [ ] (?:Client|Server) [ ] Error
+        | \b [45]\d\d , [ ] message= )""",
     re.VERBOSE | re.IGNORECASE,
 )
 """A status or an error number tells a passing failure from a lasting one."""
 _QUOTED = re.compile(r"""(?<!\w)(?:'[^']*+'|"[^"]*+")""")
-_QUOTES_CODE = re.compile(r"(Key|Attribute|Name|Type|Import|ModuleNotFound|UnboundLocal|Validation)Error")
-"""These exceptions quote names from the program. Others mostly quote its input."""
+_QUOTING_INPUT = frozenset({"ValueError", "FileNotFoundError", "FileExistsError"})
+"""These exceptions mostly quote the input. Others quote names from the program, which tell errors apart."""
 _PYDANTIC_INPUT = re.compile(r"(?<=input_value=).*?(?=, input_type=|$)", re.MULTILINE)
 _RUN_OF_IDS = re.compile(r"(?:(?<!\w)-)?#(?:[-+.,:] ?-?#)*")
 _DJANGO_CALL = re.compile(r'\{"id":"[^"]*","path":("[^"]*"),"args":\[')
@@ -117,7 +119,7 @@ def pattern_of(error: str) -> str:
     """Replaces ids, numbers and quoted input by #. The exception's class stays as it is, such as ``Http404``."""
     kept = found[0] if (found := _EXCEPTION_CLASS.match(error)) else ""
     text = _PYDANTIC_INPUT.sub("#", _DEPENDENCY.sub("#", error[len(kept) :]))
-    parts = _STATUS.split(text if _QUOTES_CODE.search(kept) else _QUOTED.sub("'#'", text))
+    parts = _STATUS.split(_QUOTED.sub("'#'", text) if kept in _QUOTING_INPUT else text)
     return kept + "".join(
         one if place % 2 else _RUN_OF_IDS.sub("#", _ID.sub("#", one)) for place, one in enumerate(parts)
     )

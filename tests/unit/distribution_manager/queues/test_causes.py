@@ -84,6 +84,9 @@ def test_what_differs_stays_apart() -> None:
     errors = ["KeyError: 1", "ValueError: 1", "KeyError: 'price'", "KeyError: 'user-1'", "KeyError: 'order-1'"]
     errors += ["Http404", "Http500", "S3Error: x", "EC2Error: x", "dependency a: missing", "dependency a: expired"]
     errors += ["HTTPError: 404 Client Error", "HTTPError: 429 Client Error", "Fail: HTTP 502", "Fail: HTTP 503"]
+    forms = ("HTTPStatusError: Client error '%d x'", "ClientResponseError: %d, message='x'", "Fail: {'status': %d}")
+    errors += [form % status for form in forms for status in (404, 429)]
+    errors += ['UndefinedColumn: column "email" does not exist', 'UndefinedColumn: column "price" does not exist']
     errors += ["OSError: [Errno 28] x", "OSError: [Errno 5] x", "AttributeError: no 'a'", "AttributeError: no 'b'"]
     messages = [dead(story(error)) for error in errors]
     messages += [dead(), dead(source="other"), dead(function="f1"), dead(function="f2")]
