@@ -1,7 +1,7 @@
 """Whether a queue is in trouble, and what to do: the one judgement that the console and all commands show.
 
-Model: a queue has at most one trouble, the first that applies of: paused, failing with dead letters, never deleted,
-failing with retries, no consumer. The last three do not apply to dead-letter queues, which people only look into.
+Model: a queue has at most one trouble, the first that applies of: paused, no consumer, failing with dead letters, never
+deleted, failing with retries. People only look into a dead-letter queue, so its consumers are not judged.
 Invariant: a queue is reported as never deleted or without a consumer only if every manager has watched for long enough.
 """
 
@@ -23,10 +23,10 @@ MANY_DEAD, MANY_DEAD_SHARE_MIN = 10, 0.001
 """It is also failing with this many, at a lower share. A healthy, busy queue has a dead letter now and then."""
 RETRIES_MIN: Final = 10
 RETRY_SHARE_MIN: Final = 0.25
-DONE_SHARE_MIN: Final = 0.75
-"""Retries are no trouble while this share of the first deliveries is deleted: some consumers defer every message."""
+DONE_SHARE_MIN, DELETED_SHARE_MIN = 0.75, 0.1
+"""Some consumers defer every message. That is fine while they delete these shares of first and of all deliveries."""
 UNDELETED_MIN: Final = 3
-"""Fewer messages may come back just because one consumer has died."""
+"""Fewer retries, or no more than are in flight, may only mean that one consumer has died."""
 BREAK_S_MAX: Final = 25 * 3_600
 VISIT_SHARE_MAX: Final = 0.25
 """Consumers are periodic if their last visit took at most this share of the break before it."""
@@ -46,12 +46,16 @@ class TroubleRules(NamedTuple):
 
     def trouble(self, queue: QueueMetadata, signs: list[Signs], *, takes_dead_letters: bool) -> Trouble | None:
         """``signs`` has an item for each manager that has answered."""
+        if pause := pause_of(queue.attributes, self.unix_ms):
+            remedy = f"It accepts sends, and delivers nothing. To resume it: shadowq unpause {queue.name}"
+            return {"state": "paused", "problem": pause_text(pause), "remedy": remedy}
+        abandoned = None if takes_dead_letters else self._without_consumer(signs)
+        return abandoned or self._failing(queue, signs, takes_dead_letters=takes_dead_letters)
+
+    def _failing(self, queue: QueueMetadata, signs: list[Signs], *, takes_dead_letters: bool) -> Trouble | None:
         name, counts = queue.name, added(one["counts"] for one in signs)
         received, retried, deleted, dead = (int(counts[key]) for key in _COUNTS)
-        if pause := pause_of(queue.attributes, self.unix_ms):
-            remedy = f"It accepts sends, and delivers nothing. To resume it: shadowq unpause {name}"
-            return {"state": "paused", "problem": pause_text(pause), "remedy": remedy}
-        stop = f". To stop deliveries until the fix: shadowq pause {name}" if 2 * deleted <= received else ""
+        stop = f". To stop deliveries until the fix: shadowq pause {name}" if 2 * deleted < received else ""
         has_many_dead = dead > 0 and dead >= (MANY_DEAD_SHARE_MIN if dead >= MANY_DEAD else DEAD_SHARE_MIN) * received
         if has_many_dead or self._is_without_success(signs, "dead_ago_s"):
             detail = (
@@ -62,13 +66,15 @@ class TroubleRules(NamedTuple):
         if takes_dead_letters or {one["held"] for one in signs} - {None} == {0}:
             return None
         remedy = f"Check the consumers' logs, and workers' errors: shadowq messages causes {name}{stop}"
-        if sum(one["undeleted"] for one in signs) >= UNDELETED_MIN and self._is_without_success(signs, "retried_ago_s"):
+        undeleted, in_flight = (sum(one[key] for one in signs) for key in ("undeleted", "in_flight"))
+        if undeleted >= max(UNDELETED_MIN, in_flight + 1) and self._is_without_success(signs, "retried_ago_s"):
             problem = "messages are received, but never deleted: consumers fail, crash, or exceed the VisibilityTimeout"
             return {"state": "never-deleted", "problem": problem, "remedy": remedy}
-        if retried >= max(RETRIES_MIN, RETRY_SHARE_MIN * received) and deleted < DONE_SHARE_MIN * (received - retried):
+        keeps_up = deleted >= max(DONE_SHARE_MIN * (received - retried), DELETED_SHARE_MIN * received)
+        if retried >= max(RETRIES_MIN, RETRY_SHARE_MIN * received) and not keeps_up:
             problem = f"messages are failing: {retried:,} of {received:,} recent deliveries were retries"
             return {"state": "failing", "problem": problem, "remedy": remedy}
-        return self._without_consumer(signs)
+        return None
 
     def _is_without_success(self, signs: list[Signs], failure: Literal["dead_ago_s", "retried_ago_s"]) -> bool:
         """Whether nothing was deleted since shortly before the last failure. So a slow queue does not flicker."""

@@ -75,7 +75,7 @@ class Bundles:
     def add(self, bundling: Bundling, call: Call) -> None:
         self.driver.count_call()
         key: tuple[object, ...] = call.action, call.asked.queue_url, call.principal, call.request.remote
-        if worker := call.request.headers.get(WORKER_HEADER):
+        if call.action != "SendMessage" and (worker := call.request.headers.get(WORKER_HEADER)):
             key += (worker,)
         if call.conditions:
             key += tuple(call.conditions.items())
