@@ -7,12 +7,14 @@ from typing import Any
 import pytest
 
 from shadowq.protocol.commands import (
+    NO_END_MS,
     Act,
     Content,
     Delete,
     Describe,
     Export,
     Offer,
+    Pause,
     Receive,
     Refusal,
     Refused,
@@ -58,6 +60,12 @@ def test_loans_are_no_attempts(fifo: bool, rules: TaskRules) -> None:
     ] * 2
     assert bodies(shard.do(Receive(10))) == []
     assert len(shard.machine.outbox(0, 10)) == 2
+
+
+def test_a_paused_queue_gives_no_bridge_a_message() -> None:
+    shard = shard_at(5, pause=Pause(NO_END_MS))
+    shard.send("1")
+    assert (bodies(shard.do(BORROW)), bodies(shard.do(Export(0, 10))), shard.machine.messages()) == ([], [], 1)
 
 
 def test_dependents_follow_an_exported_task() -> None:
