@@ -274,7 +274,8 @@ class MessageCalls(QueueFinder):
         if wait_ms is None:
             wait_ms = default_wait_ms(queue)
         check_receive(max_messages, visibility_timeout_ms, wait_ms, attempt_id)
-        consumer = f"{principal.access_key_id}@{client}".strip("@") if STATUS_RETENTION in queue.attributes else ""
+        is_noted = STATUS_RETENTION in queue.attributes or "/" in client  # a worker's name follows its address
+        consumer = f"{principal.access_key_id}@{client}".strip("@") if is_noted else ""
         if as_loan and self.lends:
             consumer = BORROWER
         call, attempt = invocation if self._cluster.version >= versions.CLIENT_RETRIES else NO_INVOCATION

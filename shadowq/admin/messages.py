@@ -62,7 +62,7 @@ class AttributeValue(TypedDict):
 class MessageRow(TypedDict):
     """The optional fields come with ``bodies=1``. ``source``: the queue whose dead letter it is.
 
-    ``worker``: who has it in flight, as KEY@ADDRESS/NAME, if its queue keeps statuses. ``error``: the last one that was
+    ``worker``: who has it in flight, as KEY@ADDRESS/NAME, if it is a task. ``error``: the last one that was
     reported, or else the reason.
     """
 

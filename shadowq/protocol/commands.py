@@ -292,7 +292,7 @@ class Receive(Attempted, frozen=True, tag=4):
     No client has seen them, so they are delivered again without raising their receive count.
     """
     consumer: str = ""
-    """Who receives; only if the queue keeps the status of its messages. Or ``tasks.BORROWER``."""
+    """Who receives; only if it has a name, or the queue keeps statuses. Or ``tasks.BORROWER``."""
 
 
 class Recall(Value, frozen=True, tag=61):

@@ -92,12 +92,12 @@ def test_sdks_at_two_managers(cluster: LocalCluster, sqs: Any, run: Any) -> None
 
 
 def test_the_client_of_celery_and_django_names_itself(cluster: LocalCluster, sqs: Any, run: Any) -> None:
-    queue = Queue(sqs, StatusRetentionSeconds=60)
+    queue = Queue(sqs)
     client = managers_at(Address.parse(cluster.endpoints["b"].replace("http", "shadowq")))
     client.call("ReceiveMessage", QueueUrl=queue.url)
     (row,) = run("consumers", queue.name, "--json")["consumers"]
     assert (row["library"], row["name"]) == (USER_AGENT, f"{socket.gethostname()}:{os.getpid()}")
-    queue.send("x")
+    queue.send("x", unique_key="as Celery sends one")
     client.call("ReceiveMessage", QueueUrl=queue.url)
     assert run("messages", "list", queue.name, "--json")["messages"][0]["worker"] == f"127.0.0.1/{row['name']}"
 
