@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
+from distribution_manager.core.queue_config.pause_attributes import PAUSE_SETTINGS
 from distribution_manager.core.queue_config.queue_attributes import SHADOW_FACTOR, TAGS
 from distribution_manager.core.queue_config.shard_layout import SHARD_ATTRIBUTES
 from distribution_manager.core.queue_config.task_attributes import TASK_ATTRIBUTES
@@ -43,7 +44,7 @@ def own(client: Any, url: str) -> dict[str, str]:
 
 
 def test_no_attribute_is_left_out() -> None:
-    tested_elsewhere = TASK_ATTRIBUTES | set(SHARD_ATTRIBUTES)
+    tested_elsewhere = TASK_ATTRIBUTES | {*SHARD_ATTRIBUTES, *PAUSE_SETTINGS}
     assert set(TAGS.values()) == (set(OWN) | tested_elsewhere) - {FUNCTIONS, DECLARATIONS}  # only workers set these
 
 
@@ -72,7 +73,8 @@ def test_as_tags(bench: Bench) -> None:
 
 @pytest.mark.parametrize(
     ("tag", "value"),
-    [(tag, "x y z" if "region" in tag else "many") for tag in TAGS] + [("shadowq:shadowfactor", "2")],
+    [(tag, "x y z" if "region" in tag else "many") for tag in TAGS if tag != "shadowq:pause-reason"]
+    + [("shadowq:shadowfactor", "2")],  # a reason may be any text
 )
 def test_bad_tags(bench: Bench, tag: str, value: str) -> None:
     url = bench.queue()
