@@ -345,7 +345,8 @@ class NodeServer:
         if self.core.checked.damage:  # managers ping several times a second
             self._repair.start_rounds()
         self._unmeasured_bytes += len(frame)
-        if self.core.room.memory.may_have_ended(self._unmeasured_bytes):
+        disk_may_be_low = self._unmeasured_bytes > self._meter.unmeasured_bytes_max
+        if disk_may_be_low or self.core.room.memory.may_have_ended(self._unmeasured_bytes):
             self._measure()
 
     def _stop_measuring(self) -> None:

@@ -22,8 +22,11 @@ from shadowq.runtime.resident_memory import resident_bytes
 
 LOAD_INTERVAL_SECONDS = 1.0
 DISK_LOW_BYTES = 256 * MIB
-"""More than a node can write in LOAD_INTERVAL_SECONDS, so it reports a nearly full disk before the disk is full."""
 DISK_LOW_FRACTION = 0.2
+UNMEASURED_FRACTION = 0.25
+"""A node measures again once it has received this share of ``low_bytes``, however fast they came. So it reports a
+nearly full disk before the disk is full."""
+UNMEASURED_BYTES_MIN = MIB
 DISK_ROOM_FACTOR = 1.5
 DATABASE_BYTES_MAX = 32 * MIB * MIB
 """The largest table that PostgreSQL can have."""
@@ -61,6 +64,8 @@ class LoadMeter:
         self._cpu = time.process_time()
         self._loop = CpuMeter()
         self._disk_has_room = True
+        self.unmeasured_bytes_max = UNMEASURED_BYTES_MIN
+        """How many bytes the node may receive before it must measure its disk again."""
 
     def measure(self, shards: int, reusable_bytes: int) -> Load:
         """``reusable_bytes``: how much the store can write without using free space of the disk. Raises OSError."""
@@ -72,6 +77,7 @@ class LoadMeter:
         self._wall, self._cpu, self._written_s = wall, cpu, written_s
         disk = self._disk_space()
         self._disk_has_room = disk_has_room(disk.free + reusable_bytes, disk.total, self._disk_has_room)
+        self.unmeasured_bytes_max = max(UNMEASURED_BYTES_MIN, int(low_bytes(disk.total) * UNMEASURED_FRACTION))
         short_of = "" if self._disk_has_room else "disk"
         free = disk.free / disk.total
         busy = self._disk_busy, self._loop.share()

@@ -10,10 +10,11 @@ import aiohttp
 import pytest
 
 from shadow_nodes import group_commit_driver
+from shadow_nodes.capacity.disk_and_cpu_meter import DiskSpace, low_bytes
 from shadow_nodes.group_commit_driver import INLINE_AGAIN_SECONDS, INLINE_WRITE_SECONDS_MAX, WriteScheduler
 from shadowq.protocol.commands import shard_key
 from shadowq.protocol.errors import NoRoomError
-from shadowq.protocol.limits import SILENCE_BOUND_MS
+from shadowq.protocol.limits import MIB, SILENCE_BOUND_MS
 from shadowq.protocol.node_messages import (
     Appended,
     Applied,
@@ -167,6 +168,23 @@ async def test_a_large_batch_runs_in_the_thread_and_is_not_measured(start_node, 
     await manager.append(1, sends_entry(1, body="x" * 300_000))
     assert store.threads == {"writer"}
     assert server.driver.write_scheduler.smoothed_seconds == smoothed
+
+
+async def test_a_small_disk_is_nearly_full_before_fast_writes_fill_it(start_node, connect, monkeypatch) -> None:
+    total, body = 128 * MIB, "x" * (MIB // 4)
+    free = low_bytes(total) + 1
+    monkeypatch.setattr("shadow_nodes.server.LOAD_INTERVAL_SECONDS", 3600.0)
+    monkeypatch.setattr("shadow_nodes.server.space_of_directory", lambda _: DiskSpace(free, total))
+    server = await start_node(DecidedStore())
+    manager = await connect(server)
+    await manager.fence()
+    assert server.core.room.load.disk_has_room
+    index = 0
+    while free > low_bytes(total) // 2:
+        index += 1
+        free -= len(body)
+        await manager.append(index, sends_entry(index, body=body))
+    assert not server.core.room.load.disk_has_room
 
 
 @pytest.mark.parametrize("inline", [True, False])
