@@ -129,9 +129,11 @@ class Backend:
 
     def change(self, name: str, op: Op, attributes: dict[str, str | None], answer: Answer) -> None:
         def found(queue: QueueMetadata) -> None:
-            now_ms = self.process.now().clock_ms
+            queue_id, now_ms = queue.queue_id, self.process.now().clock_ms
+            logged = self.world.paused_version(queue_id)
             self.process.run(
-                lambda: queue_transactions.change_queue(queue.queue_id, attributes, {}, None, now_ms), changed
+                lambda: queue_transactions.change_queue(queue_id, attributes, {}, None, now_ms, logged_version=logged),
+                changed,
             )
 
         def changed(status: str, value: Any) -> None:

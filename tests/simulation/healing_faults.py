@@ -194,8 +194,12 @@ class HealingFaults(FaultBase):
             if status != "unknown":
                 self._changing -= 1
 
+        logged = self.world.paused_version(queue.queue_id)
         manager.run(
-            lambda: queue_transactions.change_queue(queue.queue_id, {}, {}, factor, manager.now().clock_ms), ended
+            lambda: queue_transactions.change_queue(
+                queue.queue_id, {}, {}, factor, manager.now().clock_ms, logged_version=logged
+            ),
+            ended,
         )
 
     def _whole(self, queue: QueueMetadata) -> bool:

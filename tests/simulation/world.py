@@ -173,6 +173,14 @@ class World(Chance):
         """A queue with a schedule has a log before any fault begins."""
         return hasattr(self, "faults") and self.faults.etcd_is_outdated()
 
+    def paused_version(self, queue_id: str) -> int:
+        """The version of the queue's newest acknowledged pause. Its log has at least that one.
+
+        It stands for the answer that ``QueueService.change_queue`` gets from the log, in callers that do not ask.
+        """
+        spans = self.pauser.spans if self.pauser else []
+        return max((span.version for span in spans if span.queue == queue_id), default=0)
+
     def metadata(self) -> dict[str, QueueMetadata]:
         """By queue id."""
         return {

@@ -44,9 +44,13 @@ class QueueRecords:
                 self._env.send(leader.replication.acting, Inspect(INSPECT_REQUEST, [leader.shard], queue=True))
 
     def hear(self, message: Inspected) -> None:
-        """A replica's answer."""
+        """A replica's answer. It may not have applied the newest record yet, and a later tick then asks again.
+
+        Its older record would go into etcd under the newest one's version, and undo an acknowledged change.
+        """
         for item in message.shards:
-            if item.queue is not None:
+            leader = self._ownership.leader(item.shard)
+            if item.queue is not None and leader is not None and leader.configuration.is_newest(item.queue.record):
                 self._compare(item.shard, item.queue.record)
 
     def _compare(self, shard: ShardKey, logged: QueueRecord) -> None:

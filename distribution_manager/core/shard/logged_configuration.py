@@ -70,6 +70,10 @@ class LoggedConfiguration:
         metadata = self._env.directory.metadata(self._shard)
         return metadata is not None and metadata.version < self._logged_queue_version
 
+    def is_newest(self, record: QueueRecord) -> bool:
+        """Whether the log has no newer record of the queue."""
+        return record.version >= self._logged_queue_version
+
     def _queue_to_log(self, metadata: QueueMetadata) -> QueueRecord:
         """The queue's record, if the log may lack it: a restored etcd may lose it (recovery/unlisted_queues.py)."""
         if self.version < versions.LOGGED_QUEUE_RECORDS or metadata.version <= self._logged_queue_version:

@@ -35,6 +35,8 @@ def _check_late(history: History, facts: QueueFacts) -> list[tuple[str, str]]:
 def _check_early(history: History, facts: QueueFacts) -> list[tuple[str, str]]:
     if history.may_fall_short or cleared(history, facts.queue):
         return []
+    if history.of("pause", facts.queue):
+        return []  # a paused queue answers empty although it has messages; watch.py checks that against the log
     seen = {got.message_id for op, got in receipts(history) if op.queue == facts.queue}
     receives = history.of("receive", facts.queue)
     lost_us = min((op.invoked_us for op in lost_receives(history, facts.queue)), default=1 << 62)
