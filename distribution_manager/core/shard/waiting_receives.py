@@ -95,10 +95,9 @@ class WaitingReceives:
             self._under_way.popleft()
         estimate = summary.ready
         may_block = self._sends_may_block = summary.held > summary.ready + summary.in_flight
-        for _, change in (
-            () if summary.paused else self._under_way
-        ):  # a receive that finds too few takes nothing from later sends
-            estimate = estimate + change if may_block or estimate > -change else 0
+        if not summary.paused:
+            for _, change in self._under_way:  # a receive that finds too few takes nothing from later sends
+                estimate = estimate + change if may_block or estimate > -change else 0
         self.estimate = estimate
 
     @property
