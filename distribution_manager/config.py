@@ -57,7 +57,9 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
     )
     share_port: bool = field(
         default=False,
-        metadata=about("let several managers on this machine share the SQS port (SO_REUSEPORT) and the queues"),
+        metadata=about(
+            "let several managers on this machine share the queues, and the SQS and gRPC ports (SO_REUSEPORT)"
+        ),
     )
     grpc_listen: Address | None = field(
         default=None, metadata=about("host:port for workers and other gRPC clients (default: none)", parse_address)

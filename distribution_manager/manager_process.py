@@ -409,6 +409,7 @@ class Manager:
                 load,
                 cut_off=self.health.cut_off,
                 in_doubt=self.health.in_doubt,
+                shares_port=config.share_port,
             )
             if (cert := config.tls_cert) and (key := config.tls_key):
                 self.files.add("tls-cert", partial(grpc.load_certificate, cert, key), cert, key)

@@ -56,6 +56,8 @@ class SecretCipher:
         self.ids = list(map(_id_of, passphrases))
         """Of the lines that may encrypt. They reveal nothing."""
         self._lines = {_id_of(phrase): AESGCM(_derived(phrase.encode())) for phrase in plain}
+        self.decrypting_ids = list(self._lines)
+        """Those, and then the comments that an earlier release may have used."""
         self._former = AESGCM(_derived(passphrases[0].encode()))
 
     @classmethod

@@ -6,17 +6,21 @@ import argparse
 import re
 import shlex
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
+
+from msgspec.structs import replace
 
 from shadowq.protocol.errors import ConfigError
-from shadowq.text.text_files import TextFileError, suggestion
+from shadowq.text.text_files import TextFileError, read_key_bytes, suggestion
 from shadowq_tools.cli.arguments import positive_number, print_result
 from shadowq_tools.cli.context_file import Context, load_contexts, save_contexts
-from shadowq_tools.production.authority import AUTHORITY_DAYS
-from shadowq_tools.production.directory import Cluster, read_cluster, write_cluster
+from shadowq_tools.production.cluster import Cluster, read_cluster
+from shadowq_tools.production.directory import write_cluster
 from shadowq_tools.production.hosts import check_dns, check_hosts, parse_hosts
 from shadowq_tools.production.package import Package, load_package
-from shadowq_tools.production.rendering import link_addresses
+
+REMEMBERED: Final = ("days", "processes", "console", "grpc", "backups")
+"""Options that go into cluster.json as they are."""
 
 
 def add_commands(commands: Any) -> None:
@@ -25,10 +29,21 @@ def add_commands(commands: Any) -> None:
     init.epilog = "A later run keeps all secrets, and whatever you leave out. DIR/deploy.sh applies the result."
     init.set_defaults(run=run_init)
     init.add_argument("directory", type=Path, metavar="DIR", help="the cluster's directory, such as ~/shadowq-live")
-    init.add_argument("hosts", nargs="*", default=[], metavar="REGION=HOST", help="all hosts, directly after DIR")
+    text = "all hosts, directly after DIR; write USER@HOST to log in as a user with sudo"
+    init.add_argument("hosts", nargs="*", default=[], metavar="REGION=HOST", help=text)
     init.add_argument("--package", type=Path, metavar="PATH", help="the release to install: a wheel or a clone")
     init.add_argument("--extras", metavar="NAME,...", help="the package's extras to install, such as s3,tracing")
     init.add_argument("--alerts", metavar="URL", default="", help="run Prometheus on two hosts, and alert this webhook")
+    text = "schedule backups and etcd snapshots to s3://BUCKET/PREFIX, or to a directory that all hosts mount"
+    init.add_argument("--backups", metavar="PLACE", help=text)
+    init.add_argument("--no-backups", dest="backups", action="store_const", const="", help="stop scheduled backups")
+    text = "AWS configuration file with the bucket's credentials (default: the hosts' instance role)"
+    init.add_argument("--s3-credentials", type=Path, metavar="FILE", help=text)
+    text = "how many managers each host runs, and how many nodes; allow two cores for each pair (default: 1)"
+    init.add_argument("--processes", type=positive_number, metavar="N", help=text)
+    for name, what in (("console", "the web console on port 9924"), ("grpc", "gRPC, for workers, on port 9724")):
+        text = f"serve {what} (default: on in a new cluster)"
+        init.add_argument(f"--{name}", action=argparse.BooleanOptionalAction, help=text)
     init.add_argument("--renew", action="store_true", help="renew the certificates of hosts, operator and Prometheus")
     text = f"lifetime of new certificates (default: {Cluster().days})"
     init.add_argument("--days", type=positive_number, metavar="N", help=text)
@@ -45,7 +60,10 @@ def run_init(options: argparse.Namespace) -> int:
     try:
         _check_options(options, folder)
         cluster, package = _plan(options, folder)
-        expiry = write_cluster(folder, cluster, package, alerts=options.alerts, renew=options.renew).date()
+        credentials = read_key_bytes(options.s3_credentials) if options.s3_credentials else None
+        expiry = write_cluster(
+            folder, cluster, package, alerts=options.alerts, renew=options.renew, credentials=credentials
+        ).date()
     except (OSError, TextFileError) as error:
         raise ConfigError(str(error)) from error
     contexts.named[name] = _context(folder, cluster, known)
@@ -64,7 +82,7 @@ def run_init(options: argparse.Namespace) -> int:
 def _check_options(options: argparse.Namespace, folder: Path) -> None:
     if "=" in folder.name:
         raise ConfigError("name the directory first: shadowq init DIR REGION=HOST ...")
-    found = {file.name for file in folder.glob("*") if file.suffix != ".toml"} - {"venv", ".new"}
+    found = {file.name for file in folder.glob("*") if file.suffix != ".toml"} - {"venv", ".new", "s3-credentials"}
     if found and not found & {"secret", "ca.key", "cluster.json"}:
         raise ConfigError(f"{folder} has other files, such as {min(found)}: name a new directory")
     if options.alerts and not (re.fullmatch(r"https?://[^/\s]\S*", options.alerts) and options.alerts.isprintable()):
@@ -73,10 +91,11 @@ def _check_options(options: argparse.Namespace, folder: Path) -> None:
 
 def _plan(options: argparse.Namespace, folder: Path) -> tuple[Cluster, Package | None]:
     before = read_cluster(folder)
-    hosts, days = parse_hosts(options.hosts) or before.hosts, options.days or before.days
-    check_hosts(hosts, before.hosts)
-    if not 0 < days <= AUTHORITY_DAYS:
-        raise ConfigError(f"--days: 1 to {AUTHORITY_DAYS} are allowed")
+    hosts, named = parse_hosts(options.hosts) if options.hosts else (before.hosts, {})
+    users = {
+        host: named.get(host, before.user(host) if host in before.hosts.values() else "") for host in hosts.values()
+    }
+    check_hosts(hosts, users, before.hosts)
     if options.hosts and not options.no_dns_check:
         check_dns(hosts.values())
     package = load_package(options.package or folder / before.wheel) if options.package or before.wheel else None
@@ -86,7 +105,12 @@ def _plan(options: argparse.Namespace, folder: Path) -> tuple[Cluster, Package |
             raise ConfigError("--extras requires --package")
         if extra not in package.extras:
             raise ConfigError(f"--extras: {extra!r} is unknown: {suggestion(extra, package.extras)}")
-    return Cluster(hosts, package.name if package else "", extras, days), package
+    given = {name: value for name in REMEMBERED if (value := getattr(options, name)) is not None}
+    cluster = replace(before, hosts=hosts, users=users, wheel=package.name if package else "", extras=extras, **given)
+    cluster.check_options()
+    if options.s3_credentials and not cluster.backups.startswith("s3://"):
+        raise ConfigError("--s3-credentials requires --backups s3://BUCKET/PREFIX")
+    return cluster, package
 
 
 def _context(folder: Path, cluster: Cluster, known: Context | None) -> Context:
@@ -96,4 +120,4 @@ def _context(folder: Path, cluster: Cluster, known: Context | None) -> Context:
     if token.exists() and token.stat().st_size:
         secret = str(token)
     tls = (str(folder / name) for name in ("ca.crt", "me.crt", "me.key"))
-    return Context(link_addresses(cluster.hosts), secret, *tls)
+    return Context(cluster.link_addresses(), secret, *tls)

@@ -9,6 +9,7 @@ import argparse
 import secrets
 import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 from distribution_manager.core.cluster.records import ROLES, token_digest
@@ -16,7 +17,8 @@ from shadowq.admin.access import NewOperator
 from shadowq.client.admin import ClusterError
 from shadowq.text.terminal import FAILED, fail, notify
 from shadowq_tools.cli.arguments import add_local_command, print_result
-from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
+from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client, choose_cluster
+from shadowq_tools.production.colleagues import Handover
 
 TOKEN_PREFIX = "sqop_"
 """Tools that search for leaked secrets know them by such a beginning."""
@@ -40,6 +42,8 @@ def add_commands(commands: Any) -> None:
         help="look: see everything but messages; read: see messages, too; operate: promote, drain, evacuate, replay; "
         "administer: everything (default: look)",
     )
+    text = "write the token, a client certificate and the CA into this new directory; needs the CA of shadowq init"
+    add.add_argument("--files", type=Path, metavar="DIR", help=text)
 
     _action(actions, "list", run_list, "show operators and their roles")
 
@@ -61,9 +65,16 @@ def run_add(options: argparse.Namespace) -> int:
         "token_sha256": token_digest(token),
         "created_ms": time.time_ns() // 1_000_000,
     }
+    settings = {name: value for name, (value, _) in choose_cluster(options).settings.items()}
+    handover = Handover(options.files, settings.get("tls_ca", "")) if options.files else None
     admin_client(options).add_operator(options.name, record)
-    print_result(options, {"name": options.name, "role": options.role, "token": token}, token)
-    notify(f"this is the only time that the token is shown: {options.name} passes it in a file as --secret-file")
+    added = {"name": options.name, "role": options.role}
+    if handover is None:
+        print_result(options, added | {"token": token}, token)
+        notify(f"this is the only time that the token is shown: {options.name} passes it in a file as --secret-file")
+    else:
+        text = handover.write(options.name, token, settings["manager"])
+        print_result(options, added | {"files": str(options.files)}, text)
     return 0
 
 

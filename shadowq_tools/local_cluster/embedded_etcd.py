@@ -82,6 +82,7 @@ def etcd_command(
         "initial-cluster": ",".join(f"{member}=http://127.0.0.1:{port}" for member, port in members.items()),
         "heartbeat-interval": str(max(HEARTBEAT_MS, election_ms // 10)),
         "election-timeout": str(election_ms),
+        "pre-vote": "true",
         "auto-compaction-retention": "10m",
         "snapshot-count": "10000",
         "log-level": "warn",

@@ -22,9 +22,12 @@ from shadowq.text.text_files import read_key_bytes
 from shadowq_tools.production.files import write
 
 AUTHORITY_DAYS: Final = 7300
+BROWSER_DAYS_MAX: Final = 824
+"""Safari refuses a server's certificate that lasts over 825 days, backdating included."""
 BACKDATED: Final = timedelta(minutes=15)
 COMMON_NAME_MAX: Final = 64
 _SIGNS_CERTIFICATES: Final = x509.KeyUsage(False, False, False, False, False, True, False, False, False)
+_CLIENT: Final = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH])
 _SERVER_AND_CLIENT: Final = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
 
 
@@ -40,26 +43,25 @@ class Authority:
             self._sign(file, draft.add_extension(_SIGNS_CERTIFICATES, critical=True))
         self._certificate = _certificate(file, self._key)
 
-    def certify(self, file: Path, name: str) -> datetime:
-        """Returns when the certificate stops working."""
+    def certify(self, file: Path, name: str, *, days_max: int = AUTHORITY_DAYS, serves: bool = True) -> datetime:
+        """Returns when the certificate stops working. Unless it ``serves``, its holder cannot pose as a host."""
         key = _key_of(file)
         if self._renews or not file.exists():
-            self._sign(
-                file,
-                _draft(name, key, self._days, is_authority=False)
+            draft = (
+                _draft(name, key, min(self._days, days_max), is_authority=False)
                 .issuer_name(self._certificate.subject)
                 .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), False)
-                .add_extension(x509.SubjectAlternativeName(alternative_names(name)), critical=False)
-                .add_extension(_SERVER_AND_CLIENT, critical=False),
+                .add_extension(_SERVER_AND_CLIENT if serves else _CLIENT, critical=False)
             )
+            self._sign(file, draft.add_extension(_alternative_name(name), critical=False) if serves else draft)
         return min(_certificate(file, key).not_valid_after_utc, self._certificate.not_valid_after_utc)
 
     def _sign(self, file: Path, draft: x509.CertificateBuilder) -> None:
         write(file, draft.sign(self._key, SHA256()).public_bytes(Encoding.PEM))
 
 
-def alternative_names(name: str) -> list[x509.GeneralName]:
-    return [x509.IPAddress(ip_address(name)) if is_literal(name) else x509.DNSName(name)]
+def _alternative_name(name: str) -> x509.SubjectAlternativeName:
+    return x509.SubjectAlternativeName([x509.IPAddress(ip_address(name)) if is_literal(name) else x509.DNSName(name)])
 
 
 def _subject(name: str) -> x509.Name:

@@ -2,127 +2,168 @@
 
 Model: the top level has the sources: cluster.json, secrets, authorities, the wheel and the operator's own settings.
 Apart from their keys and certificates, the directories in hosts/ are derived from these on every run.
-Invariant: a secret is created only if no run has finished, and no host has been given one of that name.
+Invariant: a secret is created only if no run has finished that needed it, and no host has been given one of that name.
 """
 
 from __future__ import annotations
 
 import json
 import secrets
-import shlex
 from datetime import datetime
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
-from distribution_manager.access.secret_encryption import SecretCipher
-from shadow_nodes.storage.record_cipher import RecordCipher
-from shadowq.net.cluster_secret import ClusterSecret
+from shadowq.protocol.addresses import parse_address
 from shadowq.protocol.errors import ConfigError
-from shadowq.text.text_files import read_json, read_key_bytes
-from shadowq_tools.production.authority import Authority
-from shadowq_tools.production.files import write
-from shadowq_tools.production.package import Package
-from shadowq_tools.production.rendering import TEMPLATES, check_settings_names, host_settings, render
+from shadowq.text.text_files import read_key_bytes
+from shadowq_tools.backup.key_file import read_spellings
+from shadowq_tools.production import backups
+from shadowq_tools.production.authority import BROWSER_DAYS_MAX, Authority
+from shadowq_tools.production.cluster import Cluster, read_cluster
+from shadowq_tools.production.files import variables, write
+from shadowq_tools.production.host_checks import AUTHORITIES, SECRETS
+from shadowq_tools.production.package import Package, packed_checks
+from shadowq_tools.production.rendering import (
+    TEMPLATES,
+    Settings,
+    as_toml,
+    check_settings_names,
+    etcd_settings,
+    host_settings,
+    host_units,
+    render,
+)
 
-SECRETS: Final = {"secret": ClusterSecret.read, "encryption": SecretCipher.read, "node-key": RecordCipher.read}
-"""By file name: how the services read it."""
-AUTHORITIES: Final = ("ca.crt", "etcd-ca.crt")
-"""etcd has its own. Otherwise any operator's certificate could write to etcd, regardless of role."""
-SCRIPTS: Final = ("install.sh", "checks.sh", "etcd-member.sh")
-UNITS: Final = ("shadowq-etcd.service", "shadowq-manager.service", "shadowq-node.service")
+DESK_SCRIPTS: Final = ("deploy.sh", "backups.sh", "on.sh", "ssh.sh")
+HOST_SCRIPTS: Final = (
+    "install.sh",
+    "checks.sh",
+    "programs.sh",
+    "services.sh",
+    "etcd-member.sh",
+    "upkeep.sh",
+    "shadowq-build-release",
+)
 MONITORS: Final = 2
 """So that either can report the other's failure."""
 
 
-class Cluster(msgspec.Struct, frozen=True):
-    """What one run remembers for the next. ``hosts``: by region. ``days``: how long new certificates last."""
-
-    hosts: dict[str, str] = {}
-    wheel: str = ""
-    extras: list[str] = []
-    days: int = 365
-
-
-def read_cluster(folder: Path) -> Cluster:
-    """Raises OSError, TextFileError."""
-    file = folder / "cluster.json"
-    return read_json(file, Cluster) if file.exists() else Cluster()
-
-
-def write_cluster(folder: Path, cluster: Cluster, package: Package | None, *, alerts: str, renew: bool) -> datetime:
-    """Returns when the first certificate expires. Raises ConfigError, OSError, TextFileError."""
+def write_cluster(
+    folder: Path, cluster: Cluster, package: Package | None, *, alerts: str, renew: bool, credentials: bytes | None
+) -> datetime:
+    """Returns when the first certificate expires. Raises BackupError, ConfigError, OSError, TextFileError."""
     check_settings_names(folder, cluster.hosts)
-    settings = {
-        host: host_settings(folder, cluster.hosts, region, cluster.wheel) for region, host in cluster.hosts.items()
-    }
-    _create_secrets(folder)
-    _check_secrets(folder)
+    settings = {host: host_settings(folder, cluster, region) for region, host in cluster.hosts.items()}
+    _create_secrets(folder, cluster)
+    _check_secrets(folder, cluster)
     links, etcd = (Authority(folder / name, cluster.days, renews=renew) for name in AUTHORITIES)
     ends = [links.certify(folder / "me.crt", "operator")]
     ends.append(links.certify(folder / "monitoring/prometheus.crt", "prometheus"))
     _write_monitoring(folder, cluster, alerts)
-    for host, files in settings.items():
+    if credentials is not None:
+        write(folder / backups.CREDENTIALS, credentials)
+    for host, units in settings.items():
         etc = folder / "hosts" / host / "etc"
         ends += [links.certify(etc / "host.crt", host), etcd.certify(etc / "etcd.crt", host)]
-        for name, text in files.items():
-            write(etc / name, text)
+        if cluster.console:
+            ends.append(links.certify(etc / "console.crt", host, days_max=BROWSER_DAYS_MAX))
+        write(etc / "etcd.yaml", etcd_settings(cluster, host))
+        for unit, values in units.items():
+            write(etc / f"{unit}.toml", as_toml(values))
+        for old in (file for file in etc.glob("*@*.toml") if file.stem not in units):
+            old.unlink()
         for name in (*SECRETS, *AUTHORITIES):
             write(etc / name, read_key_bytes(folder / name))
+        if cluster.backups:
+            backups.write_backups(folder, cluster, host)
         _write_installer(etc.parent, cluster, package)
     if package:
         write(folder / package.name, package.wheel)
     write(folder / ".gitignore", "*\n")
     write(folder / "cluster.json", msgspec.json.format(msgspec.json.encode(cluster)) + b"\n")
-    write(folder / "cluster.env", _variables(HOSTS=" ".join(cluster.hosts.values())))
-    _copy(TEMPLATES, folder, "deploy.sh")
+    _write_deployer(folder, cluster, {host: units["manager"] for host, units in settings.items()})
     return min(ends)
 
 
-def _create_secrets(folder: Path) -> None:
-    for name in (*SECRETS, *AUTHORITIES):
+def _create_secrets(folder: Path, cluster: Cluster) -> None:
+    for name in (*SECRETS, *AUTHORITIES, *[backups.KEY] * bool(cluster.backups)):
         if (folder / name).exists():
             if not read_key_bytes(folder / name).strip():
                 raise ConfigError(f"{folder / name} is empty: restore it from your copy")
-        elif copy := next(folder.glob(f"hosts/*/etc/{name}"), None):
+        elif copy := next(folder.glob(f"hosts/*/*/{name}"), None):
             raise ConfigError(f"{folder / name} is missing, and a new one would not fit: restore it from {copy}")
-        elif (folder / "cluster.json").exists():
+        elif (folder / "cluster.json").exists() and (name != backups.KEY or read_cluster(folder).backups):
             raise ConfigError(f"{folder / name} is missing, and a new one would not fit: restore it from your copy")
-        elif name in SECRETS:
+        elif name not in AUTHORITIES:
             write(folder / name, secrets.token_hex(32) + "\n")
 
 
-def _check_secrets(folder: Path) -> None:
+def _check_secrets(folder: Path, cluster: Cluster) -> None:
     """A running service ignores a malformed file, so it would reach all hosts, and stop each at its next start."""
     for name, read in SECRETS.items():
         try:
             read(folder / name)
         except ValueError as error:
             raise ConfigError(str(error)) from error
+    if cluster.backups:
+        read_spellings(folder / backups.KEY)
 
 
 def _write_installer(target: Path, cluster: Cluster, package: Package | None) -> None:
-    _copy(TEMPLATES, target, *SCRIPTS, *UNITS)
+    _copy(TEMPLATES, target, *HOST_SCRIPTS)
+    write(target / "checks.pyz", packed_checks())
+    for name, text in host_units().items():
+        write(target / name, text)
     if package:
         write(target / package.name, package.wheel)
         write(target / "constraints.txt", package.constraints)
         for old in set(target.glob("shadowq-*.whl")) - {target / package.name}:
             old.unlink()
-    variables = _variables(
+    ports = {"etcd": 2379, **cluster.ports("manager"), **cluster.ports("node")}
+    text = variables(
         HOST=target.name,
         HOSTS=" ".join(cluster.hosts.values()),
         WHEEL=cluster.wheel,
-        EXTRAS=",".join(cluster.extras),
-        SECRETS=" ".join(SECRETS),
+        EXTRAS=",".join(sorted({*cluster.extras, *["s3"] * cluster.backups.startswith("s3:")})),
+        SERVICES=" ".join(f"{unit}={port}" for unit, port in ports.items()),
+        BACKUPS=cluster.backups,
     )
-    write(target / "host.env", variables)
+    write(target / "host.env", text)
+
+
+def _write_deployer(folder: Path, cluster: Cluster, managers: dict[str, Settings]) -> None:
+    """``managers``: the settings of each host's first one, which include the operator's own."""
+
+    def addresses(setting: str) -> list[str]:
+        return [f"{host}:{parse_address(one[setting]).port}" for host, one in managers.items() if setting in one]
+
+    places = {
+        "SQS": [one["advertise-endpoint"] for one in managers.values()],
+        "gRPC": addresses("grpc-listen"),
+        "WebSocket": [f"wss://{address}" for address in addresses("websocket-listen")],
+        "console": [f"https://{address}" for address in addresses("console-listen")],
+        "backups": [cluster.backups] * bool(cluster.backups),
+    }
+    text = variables(
+        HOSTS=" ".join(cluster.hosts.values()),
+        LOGINS=" ".join(f"{cluster.user(host)}@{host}".removeprefix("@") for host in cluster.hosts.values()),
+        BACKUPS=cluster.backups,
+        OPERATOR_PORTS=" ".join(
+            [*addresses("listen"), *cluster.link_addresses().split(","), *addresses("console-listen")]
+        ),
+        PLACES="\n".join(f"  {name + ':':<11}{' '.join(where)}" for name, where in places.items() if where),
+    )
+    write(folder / "cluster.env", text)
+    _copy(TEMPLATES, folder, *DESK_SCRIPTS)
 
 
 def _write_monitoring(folder: Path, cluster: Cluster, alerts: str) -> None:
     source = folder / "monitoring"
+    ports = [*cluster.ports("manager").values(), *cluster.ports("node").values()]
     targets = [
-        {"targets": [f"{host}:9424", f"{host}:9524"], "labels": {"region": region}}
+        {"targets": [f"{host}:{port}" for port in ports], "labels": {"region": region}}
         for region, host in cluster.hosts.items()
     ]
     write(source / "prometheus.yml", render("prometheus.yml", targets=json.dumps(targets)))
@@ -134,13 +175,10 @@ def _write_monitoring(folder: Path, cluster: Cluster, alerts: str) -> None:
         places = [folder / "hosts" / host / "monitoring" for host in cluster.hosts.values()]
         count = max(MONITORS, sum(map(Path.exists, places)))  # a name that is used again has its old files
         for target in sorted(places, key=Path.exists, reverse=True)[:count]:
-            _copy(source, target, *(file.name for file in source.glob("[!.]*") if file.is_file()))
+            for file in filter(Path.is_file, source.glob("[!.]*")):
+                write(target / file.name, read_key_bytes(file))
 
 
 def _copy(source: Path, target: Path, *names: str) -> None:
     for name in names:
         write(target / name, (source / name).read_bytes())
-
-
-def _variables(**values: str) -> str:
-    return "".join(f"{name}={shlex.quote(value)}\n" for name, value in values.items())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import stat
 from pathlib import Path
 
@@ -23,3 +24,8 @@ def write(path: Path, content: str | bytes) -> None:
         sync_file(file.fileno())
     new.chmod(mode)
     new.replace(path)
+
+
+def variables(**values: str) -> str:
+    """A file for a shell to source."""
+    return "".join(f"{name}={shlex.quote(value)}\n" for name, value in values.items())

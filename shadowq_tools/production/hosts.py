@@ -1,6 +1,6 @@
 """The hosts of a cluster, by region.
 
-Invariant: a name that passes ``check_hosts`` needs no quoting in a path, a shell or a settings file.
+Invariant: a host or user that passes ``check_hosts`` needs no quoting in a path, a shell or a settings file.
 """
 
 from __future__ import annotations
@@ -17,30 +17,37 @@ HOSTS_MIN: Final = 3
 HOSTS_MAX: Final = 7
 """Each is a member of etcd, which recommends no more."""
 _REGION: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,39}")
+_USER: Final = re.compile(r"(\w[\w.@-]{0,63})?", re.ASCII)
 _LABEL: Final = r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
 _NAME: Final = re.compile(rf"(?=.{{1,253}}$)(?![0-9.]+$){_LABEL}(\.{_LABEL})*")
 
 
-def parse_hosts(pairs: Iterable[str]) -> dict[str, str]:
-    """From ``REGION=HOST``. Raises ConfigError."""
+def parse_hosts(pairs: Iterable[str]) -> tuple[dict[str, str], dict[str, str]]:
+    """From ``REGION=[USER@]HOST``: the hosts by region, and the users that are named, by host. Raises ConfigError."""
     hosts: dict[str, str] = {}
+    users: dict[str, str] = {}
     for pair in pairs:
-        region, equals, host = pair.partition("=")
+        region, equals, login = pair.partition("=")
+        user, at, host = login.rpartition("@")
         if not equals:
             raise ConfigError(f"{pair!r} is not REGION=HOST, such as paris=q2.example.org")
         if region.lower() in map(str.lower, hosts):
             raise ConfigError(f"two hosts are in {region!r}, and would fail together: give each its own region")
         hosts[region] = host.lower().removesuffix(".")
-    return hosts
+        if at:
+            users[hosts[region]] = user
+    return hosts, users
 
 
-def check_hosts(hosts: Mapping[str, str], before: Mapping[str, str]) -> None:
+def check_hosts(hosts: Mapping[str, str], users: Mapping[str, str], before: Mapping[str, str]) -> None:
     """``before``: the hosts of the last run. Raises ConfigError."""
     for region, host in hosts.items():
         if not _REGION.fullmatch(region):
             raise ConfigError(f"{region!r} is not a region: write REGION=HOST, with up to 40 letters, digits, - and _")
         if not (_NAME.fullmatch(host) or (is_literal(host) and ":" not in host)):
-            raise ConfigError(f"{host!r} is not a DNS name or an IPv4 address: give it without user or port")
+            raise ConfigError(f"{host!r} is not a DNS name or an IPv4 address: put any port into ~/.ssh/config")
+        if not _USER.fullmatch(users[host]):
+            raise ConfigError(f"{users[host]!r} is not a user's name: write REGION=USER@HOST")
         if list(hosts.values()).count(host) > 1:
             raise ConfigError(f"{host} is in two regions: each needs its own machine")
     if len(hosts) < len(before):

@@ -1,13 +1,15 @@
-"""The release that hosts install: a wheel, and the versions of its dependencies that it was tested with."""
+"""The code that hosts get: a release's wheel with the versions of its dependencies, and the installer's checks."""
 
 from __future__ import annotations
 
+import io
 import os
 import re
 import subprocess
 import sys
 import tempfile
 import zipfile
+from functools import cache
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -15,6 +17,8 @@ from shadowq.protocol.errors import ConfigError
 
 REPRODUCIBLE: Final = {"SOURCE_DATE_EPOCH": "1577836800"}
 """With a fixed date and umask, the same source gives the same wheel, which restarts nothing."""
+_CHECKS_NEED: Final = ("distribution_manager", "shadow_nodes", "shadowq", "shadowq_tools")
+_CHECKS_MAIN: Final = "from shadowq_tools.production.host_checks import main\nraise SystemExit(main())\n"
 
 
 class Package(NamedTuple):
@@ -48,3 +52,14 @@ def _build(clone: Path) -> Package:
         if done.returncode:
             raise ConfigError(f"--package: pip cannot build {clone}: fix the error above, or name a wheel")
         return load_package(next(Path(folder).glob("*.whl")))
+
+
+@cache
+def packed_checks() -> bytes:
+    """A zip application of the running code, which starts host_checks.py. The same source gives the same bytes."""
+    root, packed = Path(__file__).parents[2], io.BytesIO()
+    with zipfile.ZipFile(packed, "w") as archive:
+        archive.writestr(zipfile.ZipInfo("__main__.py"), _CHECKS_MAIN)
+        for file in sorted(file for package in _CHECKS_NEED for file in (root / package).rglob("*.py")):
+            archive.writestr(zipfile.ZipInfo(str(file.relative_to(root))), file.read_bytes(), zipfile.ZIP_DEFLATED, 1)
+    return packed.getvalue()

@@ -1,65 +1,110 @@
-"""The settings files of a host: the templates, and on top of them the operator's manager.toml and node.toml."""
+"""The settings and units of a host: the templates, and on top of them the operator's manager.toml and node.toml."""
 
 from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from pathlib import Path
 from string import Template
-from typing import Final
+from typing import Any, Final
 
 from distribution_manager.config import ManagerConfig
 from shadow_nodes.config import NodeSettings
 from shadowq.protocol.errors import ConfigError
 from shadowq.settings import check_settings_file
 from shadowq.text.text_files import parse_toml, read_text
+from shadowq_tools.production.cluster import Cluster
+
+Settings = dict[str, Any]
 
 TEMPLATES: Final = Path(__file__).with_name("templates")
 HEADER: Final = '# Written by shadowq init. Do not edit: see "Change settings" in docs/init.md.\n'
-SETTINGS: Final = {"manager.toml": ManagerConfig, "node.toml": NodeSettings}
+KINDS: Final = {"manager": ManagerConfig, "node": NodeSettings}
 _LIKE_SETTINGS: Final = re.compile(r"(manager|node).*\.toml(\.txt)?$", re.IGNORECASE)
-REPLACEABLE: Final = {"manager.toml": {"tls-cert", "tls-key", "advertise-endpoint"}}
+REPLACEABLE: Final = {"manager": {"tls-cert", "tls-key", "advertise-endpoint"}}
 """How clients see the cluster. install.sh relies on the templates' other settings."""
+UNSHARED_PORTS: Final = frozenset({"console-listen", "websocket-listen", "health-listen"})
+"""Only the first manager and the first node of a host listen on these."""
+BACKUP_AGE_MAX_S: Final = 3600
+"""Three backups in a row may fail."""
 
 
-def render(template: str, **values: str) -> str:
+def render(template: str, **values: object) -> str:
     return Template((TEMPLATES / template).read_text()).substitute(values)
 
 
-def link_addresses(hosts: Mapping[str, str]) -> str:
-    return ",".join(f"{host}:9424" for host in hosts.values())
+def as_toml(settings: Settings) -> str:
+    return HEADER + "".join(f"{key} = {json.dumps(value, ensure_ascii=False)}\n" for key, value in settings.items())
 
 
 def check_settings_names(folder: Path, regions: Iterable[str]) -> None:
     """Refuses a file that looks like settings, and would have no effect. Raises ConfigError."""
-    known = [*SETTINGS, *(f"{region}.{name}" for region in regions for name in SETTINGS)]
+    known = [f"{prefix}{kind}.toml" for prefix in ("", *(f"{region}." for region in regions)) for kind in KINDS]
     for file in sorted(folder.glob("[!.]*")):
         if file.name not in known and _LIKE_SETTINGS.search(file.name):
             raise ConfigError(f"{file} applies to no host: remove it, or name it one of {', '.join(known)}")
 
 
-def host_settings(folder: Path, hosts: Mapping[str, str], region: str, wheel: str) -> dict[str, str]:
-    """By file name. Raises ConfigError, OSError, TextFileError."""
+def etcd_settings(cluster: Cluster, host: str) -> str:
+    members = ",".join(f"{other}=https://{other}:2380" for other in cluster.hosts.values())
+    return HEADER + render("etcd.yaml", host=host, members=members)
+
+
+def host_settings(folder: Path, cluster: Cluster, region: str) -> dict[str, Settings]:
+    """By the name of the unit. Raises ConfigError, OSError, TextFileError."""
     values = {
-        "host": hosts[region],
+        "host": cluster.hosts[region],
         "region": region,
-        "managers": link_addresses(hosts),
-        "etcd": ",".join(f"{host}:2379" for host in hosts.values()),
-        "members": ",".join(f"{host}=https://{host}:2380" for host in hosts.values()),
+        "managers": ",".join(f"{host}:9424" for host in cluster.hosts.values()),
+        "etcd": ",".join(f"{host}:2379" for host in cluster.hosts.values()),
     }
-    files = {"etcd.yaml": HEADER + render("etcd.yaml", **values)}
-    for name, kind in SETTINGS.items():
-        settings = parse_toml(render(name, **values), name)
-        if wheel.startswith("shadowq-0.3."):  # a rollback: nodes encrypt only once the upgrade is finished
-            settings.pop("encryption-key-file", None)
-        fixed = settings.keys() - REPLACEABLE.get(name, ())
-        for file in filter(Path.exists, (folder / name, folder / f"{region}.{name}")):
-            check_settings_file(kind, file)
-            added = parse_toml(read_text(file), file)
-            if clashes := fixed & added.keys():
-                raise ConfigError(f"{file}: shadowq init sets {min(clashes)} itself: remove that line")
-            settings |= added
-        lines = (f"{key} = {json.dumps(value, ensure_ascii=False)}\n" for key, value in settings.items())
-        files[name] = HEADER + "".join(lines)
-    return files
+    unshared = UNSHARED_PORTS | {"grpc-listen"} if cluster.runs("0.3", "0.4") else UNSHARED_PORTS
+    units = {}
+    for kind in KINDS:
+        for unit, port in cluster.ports(kind).items():
+            name = unit.replace(kind, f"{kind}-{region}").replace("@", ".")  # no region has a dot in its name
+            settings = parse_toml(render(f"{kind}.toml", name=name, unit=unit, port=port, **values), kind)
+            if cluster.runs("0.3"):  # a rollback: nodes encrypt only once the upgrade is finished
+                settings.pop("encryption-key-file", None)
+            own = _operator_settings(folder, region, kind, fixed=settings.keys() - REPLACEABLE.get(kind, ()))
+            settings |= (_manager_defaults(cluster) if kind == "manager" else {}) | own
+            units[unit] = {key: value for key, value in settings.items() if unit == kind or key not in unshared}
+    if cluster.processes > 1 and units["node"].get("store", "embedded") != "embedded":
+        raise ConfigError("--processes: nodes cannot share the database that the setting store names: use 1")
+    return units
+
+
+def _manager_defaults(cluster: Cluster) -> Settings:
+    """A lone manager shares its port too, so that a second one can join it without a restart."""
+    settings: Settings = {"share-port": True}
+    if cluster.grpc:
+        settings["grpc-listen"] = "0.0.0.0:9724"
+    if cluster.console:
+        urls = ",".join(f"https://{host}:9924" for host in cluster.hosts.values())
+        settings |= parse_toml(render("console.toml", urls=urls), "console.toml")
+    if cluster.backups:
+        settings["backup-age-max-s"] = BACKUP_AGE_MAX_S
+    return settings
+
+
+def _operator_settings(folder: Path, region: str, kind: str, fixed: set[str]) -> Settings:
+    settings: Settings = {}
+    for file in filter(Path.exists, (folder / f"{kind}.toml", folder / f"{region}.{kind}.toml")):
+        check_settings_file(KINDS[kind], file)
+        added = parse_toml(read_text(file), file)
+        if clashes := fixed & added.keys():
+            raise ConfigError(f"{file}: shadowq init sets {min(clashes)} itself: remove that line")
+        settings |= added
+    return settings
+
+
+def host_units() -> dict[str, str]:
+    """By file name. Further managers and nodes are instances, which start with the host's first one."""
+    units = {"shadowq-etcd.service": (TEMPLATES / "shadowq-etcd.service").read_text()}
+    for kind in KINDS:
+        first = f"shadowq-{kind}.service"
+        units[first] = (TEMPLATES / first).read_text() + render("build-first.service")
+        further = re.sub(rf"/shadowq/{kind}\b", r"\g<0>@%i", units[first])
+        units[f"shadowq-{kind}@.service"] = further.replace("WantedBy=multi-user.target", f"WantedBy={first}")
+    return units

@@ -31,7 +31,7 @@ pytestmark = [
 
 PLAN, BACK_UP_SURVIVOR, RENEW_ETCD, RECOVER, NAME_NEW_MACHINES = PAGE["Two regions are lost"]
 ADD_MACHINES = "".join(PAGE["Add machines"])
-BACK_UP = "openssl rand -hex 32 > backup.key; shadowq backup create $BACKUPS --key-file backup.key"
+BACK_UP = "shadowq init . --backups /mnt/backups; ./deploy.sh"
 ATTENTION = 3
 
 
@@ -190,7 +190,7 @@ def test_a_region_that_is_only_cut_off_is_not_recovered(site: Site) -> None:
     shop.work()
     before, restart = membership(site), "ssh root@$GOOD systemctl restart shadowq-{node,manager}"
     site.run("""setting $GOOD manager.toml 'etcd = "q3.example.org:2379"'""")
-    site.run(f"openssl rand -hex 32 > other; scp other root@$GOOD:/etc/shadowq/secret; {restart}")
+    site.run(f"openssl rand -hex 32 > other; ./on.sh $GOOD 'cat > /etc/shadowq/secret' < other; {restart}")
     alone = " --manager $GOOD:9424 --tls-ca ca.crt --tls-cert me.crt --tls-key me.key --secret-file me.token"
     wait_for(lambda: "holds its lease" in site.attempt(PLAN.strip() + alone)[1], WAIT_S, "london has a plan")
     assert "node-frankfurt, node-paris: not lost" in site.run(RECOVER, 1)
@@ -200,7 +200,7 @@ def test_a_region_that_is_only_cut_off_is_not_recovered(site: Site) -> None:
         assert reason in refusal
         london.signal(signal.SIGSTOP, "etcd")
     london.signal(signal.SIGCONT, "etcd")
-    site.run(f"scp secret root@$GOOD:/etc/shadowq/secret; {restart}")
+    site.run(f"./on.sh $GOOD 'cat > /etc/shadowq/secret' < secret; {restart}")
     site.wait_until_complete()
     assert membership(site) == before
     for ledger in shop.ledgers:
@@ -413,8 +413,11 @@ def test_everything_is_lost(site: Site) -> None:
     shop = Shop(site)
     shop.work()
     site.run(BACK_UP)
-    for machine in site.machines:
-        machine.replace()
-    site.run(restore)
+    for machine in site.machines[:3]:
+        machine.power_off()
+    assert len(restore.splitlines()) == 3
+    site.run(f"{restore}GOOD=q6.example.org")
     site.wait_until_complete()
+    shop.sqs = site.client(site.machines[5])
     shop.check_nothing_is_lost()
+    site.run("./backups.sh create; ./backups.sh etcd-snapshot | grep -ca queues/orders")

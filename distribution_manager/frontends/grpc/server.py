@@ -24,7 +24,6 @@ from shadowq.v1 import MESSAGE_BYTES_MAX
 
 HEALTH_LOOK_S = 0.25
 OPTIONS = {
-    "grpc.so_reuseport": 0,
     "grpc.max_receive_message_length": MESSAGE_BYTES_MAX,
     "grpc.max_concurrent_streams": 1_000,
     "grpc.server_handshake_timeout_ms": 10_000,
@@ -53,7 +52,9 @@ class GrpcServer:
         *,
         cut_off: Callable[[], str] = lambda: "",
         in_doubt: Callable[[], str] = lambda: "",
+        shares_port: bool = False,
     ) -> None:
+        self._shares_port = shares_port
         self._cut_off = cut_off
         self.tasks = TasksService(gate, not_ready, load)
         self._not_ready = not_ready
@@ -64,7 +65,11 @@ class GrpcServer:
         self._background = BackgroundTasks(log, "a task of the gRPC server failed")
         self._server = grpc.aio.server(
             handlers=[self.tasks.handlers(), *self._open.handlers()],
-            options=[*OPTIONS.items(), ("grpc.max_allowed_incoming_connections", connections_max)],
+            options=[
+                *OPTIONS.items(),
+                ("grpc.max_allowed_incoming_connections", connections_max),
+                ("grpc.so_reuseport", int(shares_port)),
+            ],
         )
 
     def load_certificate(self, chain: Path, key: Path) -> None:
@@ -80,7 +85,11 @@ class GrpcServer:
     async def start(self, address: Address) -> int:
         """Returns the port. Raises OSError."""
         family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
-        socket.create_server(address, family=family).close()  # gRPC would not say why it cannot listen
+        # gRPC would not say why it cannot listen. A trial that listened could take connections from other managers.
+        with socket.socket(family) as trial:
+            trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, self._shares_port)
+            trial.bind(address)
         if self._renewed is None:
             port = self._server.add_insecure_port(str(address))
         else:

@@ -34,9 +34,20 @@ replace_lost_members() {
   [ -n "$is_added" ] || etcd_at "$1" member add "$HOST" --peer-urls "https://$HOST:${PORT[etcd-peers]}"
 }
 
+# check_etcd_version VIA: a member must be of the cluster's minor version, or of the next. A new cluster says 3.0.
+check_etcd_version() {
+  local ours theirs
+  ours=$(/usr/local/bin/etcd --version | sed -n 's/^etcd Version: 3\.\([0-9]*\).*/\1/p')
+  theirs=$(curl -fsS --noproxy '*' --max-time 5 --cacert etc/etcd-ca.crt --cert etc/etcd.crt --key etc/etcd.key \
+    "https://$1:${PORT[etcd]}/version" | sed -n 's/.*"etcdcluster":"3\.\([0-9]*\).*/\1/p')
+  ((${theirs:-0} == 0 || ours == theirs || ours == theirs + 1)) ||
+    fail "its etcd 3.$ours cannot join a cluster of 3.$theirs: use a machine with the distribution of the other hosts"
+}
+
 # join_etcd STEP
 join_etcd() {
   local via host hosts peers=''
+  step "joining etcd" "$READ_THE_LOG"
   systemctl stop shadowq-etcd
   [ "$1" != create ] || touch $DATA/creating
   if [ "$1" = create ] && ! find_quorum &>/dev/null; then
@@ -46,6 +57,7 @@ join_etcd() {
   fi
   wait_for "a quorum of etcd" find_quorum
   via=$(find_quorum)
+  check_etcd_version "$via"
   hosts=$(members "$via" | cut -d' ' -f2) # now, because a lone member loses its quorum when a second is added
   for host in $HOSTS; do
     if [ "$host" = "$HOST" ] || grep -qxF "$host" <<<"$hosts"; then peers+=,$host=https://$host:${PORT[etcd-peers]}; fi

@@ -8,6 +8,8 @@ initial-cluster: $members
 initial-cluster-state: existing
 heartbeat-interval: 200
 election-timeout: 2000
+# Without it, a member that returns from an outage deposes the leader. It is off by default in etcd 3.4.
+pre-vote: true
 auto-compaction-mode: periodic
 auto-compaction-retention: 10m
 snapshot-count: 10000
@@ -16,4 +18,8 @@ client-transport-security: &tls
   cert-file: /etc/shadowq/etcd.crt
   key-file: /etc/shadowq/etcd.key
   client-cert-auth: true
+  skip-client-san-verification: true
 peer-transport-security: *tls
+# Behind NAT, a host calls from an address that its certificate does not name. Only hosts have certificates of this CA.
+# Up to 3.5, etcd's file has no other name for --experimental-peer-skip-client-san-verification.
+PeerTLSInfo: {SkipClientSANVerify: true}

@@ -30,7 +30,7 @@ ROOT = Path(__file__).parents[3]
 PROGRAMS = Path(sys.executable).parent
 INIT = f"python -P {Path(__file__).with_name('loopback_init.py')}"
 UNITS = ("etcd", "node", "manager")
-PORTS = ("9324", "9424", "9524", "2379", "2380")
+PORTS = ("9324", "9424", "9524", "2379", "2380", "9724", "9924")
 RESTART_S = 1.0
 ANSWER_S = 30
 WAIT_S = 400
@@ -118,11 +118,11 @@ class Machine:
 
 
 class Site:
-    """``machines``: q1 to q5. The first three are frankfurt, paris and london."""
+    """``machines``: q1 to q6. The first three are frankfurt, paris and london."""
 
     def __init__(self, folder: Path, stack: ExitStack) -> None:
         self.desk = folder / "shadowq-live"
-        self.machines = [Machine(folder / f"127.0.{number}.1") for number in range(1, 6)]
+        self.machines = [Machine(folder / f"127.0.{number}.1") for number in range(1, 7)]
         self._folder, self._stack = folder, stack
         self._ports = dict(zip(PORTS, free_ports(len(PORTS)), strict=True))
         (self.desk / "venv/bin").mkdir(parents=True)

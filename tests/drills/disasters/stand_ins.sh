@@ -1,30 +1,22 @@
 # What the pages use to reach machines. A machine is the folder $MACHINES/ADDRESS; site.py runs its units.
 
 ssh() (
+  while [[ $1 == -* ]]; do
+    case $1 in
+      -G) exit ;;
+      -o) shift 2 ;;
+      *) shift ;;
+    esac
+  done
   export MACHINE=$MACHINES/${1#root@} PATH=$ETCD_PROGRAMS:$PATH
   [ -e "$MACHINE/on" ] || { echo "ssh: $1 is unreachable" >&2; exit 255; }
-  cd "$MACHINE/root" && bash -c "$(sed -E "s#/(etc/shadowq|var/lib/shadowq|root/)#$MACHINE&#g" <<<"${*:2}")"
+  cd "$MACHINE/root" && bash -c "$(sed -E "s#/(etc/shadowq|var/lib/shadowq|usr/local/sbin|root/)#$MACHINE&#g" <<<"${*:2}")"
 )
-
-scp() {
-  local word machine words=()
-  for word; do
-    if [[ $word =~ ^root@([^:]+):(.*) ]]; then
-      machine=$MACHINES/${BASH_REMATCH[1]} word=${BASH_REMATCH[2]}
-      [ -e "$machine/on" ] || return 255
-      [[ $word == /* ]] || word=/root/$word
-      words+=("$machine"$word)
-    else
-      words+=("$word")
-    fi
-  done
-  cp "${words[@]}"
-}
 
 systemctl() {
   local unit file
   for unit in "${@:2}"; do
-    [[ $unit == --now || $unit == --quiet || $unit == --signal=KILL ]] && continue
+    [[ $unit == --now || $unit == --quiet || $unit == --signal=KILL || $unit == *.timer || $unit == *@* ]] && continue
     [[ $unit =~ ^shadowq-(etcd|node|manager)$ ]] || return 5
     file=$MACHINE/${unit#shadowq-}
     case "$1 $2" in
@@ -39,5 +31,7 @@ systemctl() {
 
 chown() { [ -e "${*: -1}" ]; }
 useradd() { :; }
+runuser() { "${@:4}"; }
+findmnt() { echo /mnt; }
 
-export -f ssh systemctl chown useradd
+export -f ssh systemctl chown useradd runuser findmnt

@@ -47,6 +47,7 @@ initial-cluster-token: $CLUSTER
 initial-cluster-state: $state
 heartbeat-interval: 200
 election-timeout: 2000
+pre-vote: true
 auto-compaction-mode: periodic
 auto-compaction-retention: 1h
 client-transport-security: &tls

@@ -1,0 +1,41 @@
+"""The files with which a host makes scheduled backups.
+
+Model: every host has the same timer, and ``shadowq backup run`` lets one of them work. It runs as a user of its own, so
+that managers and nodes can read neither the key of the backups nor the credentials that could delete them.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+from shadowq.text.text_files import read_bytes, read_key_bytes
+from shadowq_tools.production.cluster import Cluster
+from shadowq_tools.production.files import variables, write
+from shadowq_tools.production.rendering import TEMPLATES, render
+
+KEY: Final = "backup.key"
+CREDENTIALS: Final = "s3-credentials"
+STAGGER_S: Final = 40
+"""Between the timers of two hosts, which fire every five minutes. Two rounds that begin together may both give way."""
+_FROM_ETC: Final = ("secret", "ca.crt", "host.crt", "host.key", "etcd-ca.crt", "etcd.crt", "etcd.key")
+
+
+def write_backups(folder: Path, cluster: Cluster, host: str) -> None:
+    """Call it after the host's etc/ is written. Raises OSError, TextFileError."""
+    target, hosts = folder / "hosts" / host, list(cluster.hosts.values())
+    write(target / "backups" / KEY, read_bytes(folder / KEY))  # unchanged, since older repositories took its bytes
+    for name in _FROM_ETC:
+        write(target / "backups" / name, read_key_bytes(target / "etc" / name))
+    credentials = folder / CREDENTIALS
+    write(target / "backups" / CREDENTIALS, read_key_bytes(credentials) if credentials.exists() else b"")
+    etcd = ",".join(f"https://{other}:2379" for other in hosts)
+    write(target / "backups/settings.env", variables(MANAGERS=cluster.link_addresses(), ETCD=etcd))
+    write(target / "backups/place", cluster.backups + "\n")
+    write(target / "shadowq-backups", (TEMPLATES / "shadowq-backups").read_bytes())
+
+    minute, second = divmod(STAGGER_S * hosts.index(host), 60)
+    write(target / "shadowq-autobackup.timer", render("shadowq-autobackup.timer", minute=minute, second=second))
+    directory = cluster.backups if cluster.backups.startswith("/") else ""
+    unit = render("shadowq-autobackup.service", directory=directory) + render("build-first.service")
+    write(target / "shadowq-autobackup.service", unit)

@@ -1,0 +1,79 @@
+"""cluster.json: the options that one run of ``shadowq init`` remembers for the next, and the ports that follow."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from shadowq.protocol.errors import ConfigError
+from shadowq.text.text_files import read_json
+from shadowq_tools.production.authority import AUTHORITY_DAYS
+
+PROCESSES_MAX: Final = 8
+"""Every manager exchanges heartbeats with every other process, so their cost grows with the square of this."""
+_FIRST_PORTS: Final = {"manager": 9424, "node": 9524}
+_FURTHER_PORTS: Final = {"manager": 9430, "node": 9530}
+"""A process adds its number. The ports between are left free, because 9425 is the usual one for health checks."""
+_PLACE: Final = re.compile(r"(s3://[\w.-]+(/[\w./=+@-]*)?|/[\w./=+@-]+)", re.ASCII)
+"""It needs no quoting in a systemd unit."""
+
+
+class Cluster(msgspec.Struct, frozen=True):
+    """The defaults are those of a directory that was made before the option existed.
+
+    ``hosts``: by region. ``users``: by host, for ssh; "" leaves the choice to ssh's configuration, and a host that is
+    not listed has root. ``days``: how long new certificates last. ``processes``: the managers on each host, and the
+    nodes. ``backups``: their place.
+    """
+
+    hosts: dict[str, str] = {}
+    wheel: str = ""
+    extras: list[str] = []
+    days: int = 365
+    users: dict[str, str] = {}
+    processes: int = 1
+    console: bool = False
+    grpc: bool = False
+    backups: str = ""
+
+    def user(self, host: str) -> str:
+        return self.users.get(host, "root")
+
+    def ports(self, kind: str) -> dict[str, int]:
+        """The link ports of a host's managers or nodes, by the name of their unit: manager, manager@2 and so on."""
+        further = {f"{kind}@{number}": _FURTHER_PORTS[kind] + number for number in range(2, self.processes + 1)}
+        return {kind: _FIRST_PORTS[kind], **further}
+
+    def link_addresses(self) -> str:
+        """Of all managers. The first of each host comes first, because it is the least likely to be missing."""
+        return ",".join(f"{host}:{port}" for port in self.ports("manager").values() for host in self.hosts.values())
+
+    def runs(self, *releases: str) -> bool:
+        """Whether the hosts get one of these releases, such as 0.4."""
+        return self.wheel.startswith(tuple(f"shadowq-{release}." for release in releases))
+
+    def check_options(self) -> None:
+        """Raises ConfigError."""
+        if not 0 < self.days <= AUTHORITY_DAYS:
+            raise ConfigError(f"--days: 1 to {AUTHORITY_DAYS} are allowed")
+        if not 0 < self.processes <= PROCESSES_MAX:
+            raise ConfigError(f"--processes: 1 to {PROCESSES_MAX} are allowed")
+        if self.backups and not _PLACE.fullmatch(self.backups):
+            raise ConfigError(
+                f"--backups: {self.backups!r} is neither s3://BUCKET/PREFIX nor the absolute path of a directory that "
+                "all hosts mount. Use letters, digits and . / = + @ _ -"
+            )
+        if self.backups and self.runs("0.3", "0.4"):
+            raise ConfigError(f"{self.wheel} cannot schedule backups: name a newer --package, or add --no-backups")
+
+
+def read_cluster(folder: Path) -> Cluster:
+    """Only a new cluster opens the console's and gRPC's ports unasked. Raises OSError, TextFileError."""
+    file = folder / "cluster.json"
+    if file.exists():
+        return read_json(file, Cluster)
+    is_new = not (folder / "secret").exists()
+    return Cluster(console=is_new, grpc=is_new)
