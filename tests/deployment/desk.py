@@ -5,24 +5,31 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-import tomllib
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
-from tests.deployment.empty_machines import ROOT, Machine, download, empty_machines
+from tests.deployment.debian import ROOT, fill
+from tests.deployment.empty_machines import Machine, empty_machines
 
-DEBIAN = ("etcd-server", "etcd-client", "python3-venv", "curl", "prometheus", "prometheus-alertmanager")
+FURNISH = """
+echo 'StrictHostKeyChecking accept-new' > /root/.ssh/config
+apt-get update
+DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get install --yes python3-venv curl openssl
+"""
 ENTER = "cd ~/shadowq-live; source venv/bin/activate; umask 077"
 
 
 class Desk:
-    """``hosts``: q1.example.org and so on. ``printed``: by the commands of ``follow``."""
+    """``hosts``: q1.example.org and so on. ``printed``: by the commands of ``follow``.
 
-    def __init__(self, machine: Machine, *hosts: Machine) -> None:
-        self.machine, self.hosts = machine, hosts
+    ``shared``: the folder that all hosts have at /mnt/backups.
+    """
+
+    def __init__(self, shared: Path, machine: Machine, *hosts: Machine) -> None:
+        self.shared, self.machine, self.hosts = shared, machine, hosts
         self.printed = ""
 
     def follow(self, script: str, clone: str = "clone") -> None:
@@ -33,20 +40,24 @@ class Desk:
 
 
 @contextmanager
-def new_desk(config: pytest.Config, folder: Path, hosts: int) -> Iterator[Desk]:
-    """Its ~/clone has this code, with changes that are not committed yet."""
-    programs = ("apt-get", "nsenter", "ip", "ssh-keygen", "/lib/systemd/systemd", "/usr/bin/python3")
-    if os.geteuid() != 0 or not all(map(shutil.which, programs)):
-        pytest.skip("machines need root on Debian, with systemd, iproute2, openssh-client and python3-venv")
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
-    python = [*project["project"]["dependencies"], *project["build-system"]["requires"]]
-    python += [*project["project"]["optional-dependencies"]["drill"], f"--constraint={ROOT}/shadowq/constraints.txt"]
-    given = config.cache.mkdir("production")
-    download(given, DEBIAN, python)
-    names = ["pager.example.org", *(f"q{number + 1}.example.org" for number in range(hosts))]
-    with empty_machines(folder, given, names) as machines:
+def new_desk(
+    config: pytest.Config, folder: Path, releases: Sequence[str], *, root_login: bool = False
+) -> Iterator[Desk]:
+    """Its ~/clone has this code, with changes that are not committed yet.
+
+    ``releases``: the Debian of each host, bookworm or trixie. Hosts let in admin, and with ``root_login`` root, too.
+    The environment variable SHADOWQ_TEST_MACHINES names a folder for the downloads, in place of pytest's cache.
+    """
+    if os.geteuid() != 0 or not all(map(shutil.which, ("apt-get", "mmdebstrap", "nsenter", "ip", "ssh-keygen"))):
+        pytest.skip("machines need root on Debian, with mmdebstrap, iproute2 and openssh-client")
+    cache = Path(os.environ.get("SHADOWQ_TEST_MACHINES") or config.cache.mkdir("machines")).resolve()
+    fill(cache)
+    hosts = {f"q{number}.example.org": release for number, release in enumerate(releases, 1)}
+    with empty_machines(folder, cache, {"pager.example.org": "bookworm", **hosts}, root_login) as machines:
+        shutil.copy(folder / "key", machines[0].path("/root/.ssh/id_ed25519"))
+        machines[0].run(FURNISH)
         clone = machines[0].path("/root/clone")
         clone.mkdir()
         copy = f"git ls-files -z | xargs -0 cp --parents --no-dereference -t {clone}"
         subprocess.run(copy, shell=True, cwd=ROOT, check=True)
-        yield Desk(*machines)
+        yield Desk(folder / "shared", *machines)

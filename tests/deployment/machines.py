@@ -78,7 +78,7 @@ class Machines:
 
     def _start(self, instance: Instance) -> None:
         folder = self._folder / instance.id
-        folder.mkdir()
+        folder.mkdir(exist_ok=True)
         (folder / "user-data").write_text(instance.user_data)
         own = ["--mount", "--pid", "--fork", "--kill-child", "--net", "--uts", "--ipc", "--cgroup"]
         script = str(Path(__file__).with_name("machine.sh"))
@@ -95,6 +95,8 @@ class Machines:
         while os.readlink(f"/proc/{machine.pid}/ns/net") == here:
             time.sleep(0.05)
         port = f"v{instance.id[-10:]}"
+        # The port of an earlier boot stays until the kernel has cleared away that boot's network.
+        subprocess.run(["ip", "link", "delete", port], stderr=subprocess.DEVNULL, check=False)
         run("ip", "link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", str(machine.pid))
         run("ip", "link", "set", port, "master", "bridge", "up")
 
