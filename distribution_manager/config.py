@@ -119,6 +119,9 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
         default=10,
         metadata=about("TTL of this manager's etcd lease: seconds until it is deregistered after a failure", int),
     )
+    backup_age_max_s: int = field(
+        default=0, metadata=about("doctor and an alert report a last good backup older than this; 0: no limit", int)
+    )
     usage_etcd_bytes_max: int = field(
         default=1024 * MIB,
         metadata=about(
@@ -404,7 +407,7 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
             raise ConfigError("etcd-ca: is required with etcd-cert and etcd-server-name")
         if (self.etcd_user is None) != (self.etcd_password_file is None):
             raise ConfigError("etcd-user: requires etcd-password-file: give both or neither")
-        self._check_at_least(0, "usage_etcd_bytes_max")
+        self._check_at_least(0, "usage_etcd_bytes_max", "backup_age_max_s")
         if not LEASE_TTL_S_MIN <= self.lease_ttl_s <= LEASE_TTL_S_MAX:
             raise ConfigError(f"lease-ttl-s: {self.lease_ttl_s} is not within {LEASE_TTL_S_MIN} to {LEASE_TTL_S_MAX}")
         self._check_files("etcd_ca", "etcd_cert", "etcd_key", "etcd_password_file", "secret_file")

@@ -35,6 +35,7 @@ from distribution_manager.admin.disasters.restore import RestoreApi
 from distribution_manager.admin.disasters.salvage import SalvageApi
 from distribution_manager.admin.handlers import AdminContext
 from distribution_manager.admin.monitoring.activity import ActivityApi
+from distribution_manager.admin.monitoring.backup_record import BackupRecordApi
 from distribution_manager.admin.monitoring.checkup_api import CheckupApi
 from distribution_manager.admin.monitoring.consumers_api import ConsumersApi
 from distribution_manager.admin.monitoring.drills_api import DrillsApi
@@ -180,6 +181,8 @@ class Manager:
         self.admin = AdminApi(context, self.metrics, secret, self._etcd_state, self.health)
         self._tasks = BackgroundTasks(log, "a background task failed and has ended: restart this manager")
         self._start_usage()
+        self._backups = BackupRecordApi(self.coordination.beside("backups"), config.backup_age_max_s, self._unix_ms)
+        self._backups.add_metrics(self.metrics)
         self.keys_file = open_keys_file(config, self.files)
         await self._listen_for_health()
         await self._listen_for_console(await self._listen_for_links(context), secret)
@@ -195,6 +198,7 @@ class Manager:
         self.driver.start()
         self._tasks.start(self._stay_registered())
         self._tasks.start(self.files.watch())
+        self._tasks.start(self._backups.keep_reading())
         self._tasks.start(IncompleteStores(self._core.env, self.peers, config.cluster).run())
         self._tasks.start(RedriveRunner(self.driver, self.queues).run())
         self._tasks.start(DeletionRecovery(self.driver, self.queues).run())
@@ -246,14 +250,13 @@ class Manager:
         if self._health_listener is not None:
             await self._health_listener.stop()
 
+    def _unix_ms(self) -> int:
+        """As most nodes know it, so that a manager with a wrong clock counts in the right hour."""
+        now, env = self.driver.now(), self._core.env
+        return now.monotonic_ms + env.unix_offset_ms() if env.links.nodes else now.clock_ms
+
     def _start_usage(self) -> None:
-        etcd, core = self.coordination, self._core
-
-        def unix_ms() -> int:
-            """As most nodes know it, so that a manager with a wrong clock counts in the right hour."""
-            now = self.driver.now()
-            return now.monotonic_ms + core.env.unix_offset_ms() if core.env.links.nodes else now.clock_ms
-
+        etcd, core, unix_ms = self.coordination, self._core, self._unix_ms
         ledger = Ledger(etcd.beside("usage"))
         self.usage = Recorder(ledger, self.process_id, unix_ms, etcd.database_bytes, self.config.usage_etcd_bytes_max)
         text = "1: usage cannot be saved, and waits in this manager's memory"
@@ -294,18 +297,21 @@ class Manager:
         activity = ActivityApi(context, self.usage.meter, self.admin.node_rows)
         consumers = ConsumersApi(context, self.config.no_consumer_after_s)
         patient = context._replace(peers=self.peers)  # waits for a peer even without its heartbeats
-        cipher = self.records.cipher
+        cipher, etcd, backups = self.records.cipher, self.coordination, self._backups
         self.admin.mount(
             app,
             activity,
             consumers,
-            CheckupApi(context, self.metrics, self.coordination, self.usage, links=self.links, log=self._request_log),
+            CheckupApi(
+                context, self.metrics, etcd, self.usage, links=self.links, log=self._request_log, backups=backups
+            ),
+            backups,
             RequestsApi(context, self._request_log),
             self.nodes,
             UsageApi(self.usage),
             QueueSettingsApi(context),
             QueuesApi(context, activity, consumers),
-            DrillsApi(self.coordination.beside("drills")),
+            DrillsApi(etcd.beside("drills")),
             AccessKeysApi(
                 self.driver,
                 cipher,

@@ -101,6 +101,8 @@ class EtcdConnections:
     ) -> None:
         self.settings = settings
         self.counters = counters
+        self.versions: dict[str, str] = {}
+        """By endpoint: what it last told ``members``."""
         self.healthy = False
         self.trusted = asyncio.Event()
         """Set while the last call on the connection in use was answered."""
@@ -325,7 +327,9 @@ class EtcdConnections:
             try:
                 status = connection.client.maintenancestub.Status
                 call = status.future(etcdrpc.StatusRequest(), timeout_s, metadata=(REQUIRE_LEADER, *token))
-                return bool((await answer_of(call)).leader)
+                answer = await answer_of(call)
+                self.versions[connection.endpoint] = answer.version
+                return bool(answer.leader)
             except grpc.RpcError as error:
                 return error.code() not in UNANSWERED
             except ValueError:  # the connection was closed meanwhile

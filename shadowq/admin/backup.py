@@ -28,3 +28,24 @@ class CheckQuery(TypedDict, total=False):
 class LoadQuery(TypedDict):
     name: str
     shard: str
+
+
+class BackupRecord(TypedDict, total=False):
+    """``good_ms``: the time of the last backup without warnings. ``problem``: that of scheduled rounds, or "".
+
+    ``place``, ``written_ms``: where the last scheduled round wrote a backup, and that backup's time.
+    """
+
+    good_ms: int
+    problem: str
+    place: str
+    written_ms: int
+
+
+class BackupState(TypedDict):
+    """``good_ms``: 0 if there is no good backup. If ``age_max_s`` is 0, none is overdue and there is no problem."""
+
+    good_ms: int
+    age_max_s: int
+    overdue: bool
+    problem: str

@@ -2,6 +2,7 @@
 
 from typing import Final, NotRequired, TypedDict
 
+from shadowq.admin.backup import BackupState
 from shadowq.admin.storage import NodeStorage
 
 OVERLOADED: Final = "Overloaded"
@@ -71,12 +72,15 @@ class Checkup(ProcessCheckup):
     ``clock_off_ms``: how far its clock is ahead of most others. ``full_queues``: sends refused in the last minute.
     ``foreign_etcd``, ``foreign_managers``: its endpoints that belong to another etcd cluster, and the managers that use
     one. ``unregistered_managers``: those that nodes hear, and that its etcd lacks.
+    ``etcd_versions``: by endpoint, of those that tell it. ``backups``: null if etcd does not answer.
     """
 
     manager: str
     version: str
     etcd: dict[str, bool]
     etcd_full: bool | None
+    etcd_versions: NotRequired[dict[str, str]]
+    backups: NotRequired[BackupState | None]
     foreign_etcd: NotRequired[list[str]]
     foreign_managers: NotRequired[list[str]]
     unregistered_managers: NotRequired[list[str]]

@@ -262,6 +262,12 @@ BACKUP_MARK = Get[backup.MarkQuery, bytes](
 BACKUP_COPY = Get[backup.CopyQuery, bytes](
     "/admin/backup/copy", "administer", "Stream a replica's snapshot or log.", encoding="binary", internal=True
 )
+BACKUP_RECORD = Get[Empty, backup.BackupRecord](
+    "/admin/backup/record", "look", "Show when the last good backup was made.", internal=True, needs_etcd=True
+)
+REPORT_BACKUP = Post[Empty, backup.BackupRecord, Empty](
+    "/admin/backup/record", "administer", "Report a backup, or a problem.", internal=True, needs_etcd=True
+)
 RESTORE_RESERVE = Post[backup.CheckQuery, bytes, None](
     "/admin/restore/reserve", "administer", "Reserve a queue's name and nodes.", encoding="msgpack", internal=True
 )

@@ -23,6 +23,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from distribution_manager.admin.cluster.storage_api import ask_storage
 from distribution_manager.admin.handlers import AdminContext, Handlers
+from distribution_manager.admin.monitoring.backup_record import BackupRecordApi
 from distribution_manager.admin.monitoring.metrics import Metrics
 from distribution_manager.admin.route_dispatch import Call, RefusalError, handles
 from distribution_manager.coordination.etcd import EtcdCoordination
@@ -69,6 +70,7 @@ class CheckupApi(Handlers):
         *,
         links: WebSocketLinks,
         log: RequestLog,
+        backups: BackupRecordApi,
     ) -> None:
         super().__init__(context)
         self._usage = usage
@@ -76,6 +78,7 @@ class CheckupApi(Handlers):
         self._etcd: EtcdCoordination = etcd
         self._links = links
         self._requests = log
+        self._backups = backups
 
     @handles(routes.CHECKUP)
     async def handle(self, call: Call[CheckupQuery]) -> Checkup | EtcdRoster | web.Response:
@@ -96,7 +99,9 @@ class CheckupApi(Handlers):
     async def _report(self) -> Checkup:
         core, directory = self._core, self._core.directory
         asked = asyncio.gather(*map(self._node, directory.nodes.values()))
-        etcd, etcd_full, nodes = await asyncio.gather(self._etcd.connections.members(), self._etcd_is_full(), asked)
+        etcd, etcd_full, backups, nodes = await asyncio.gather(
+            self._etcd.connections.members(), self._etcd_is_full(), self._backups.read_state(ETCD_SECONDS_MAX), asked
+        )
         self._driver.enter()
         now = core.env.now
         own_ms = now.clock_ms - now.monotonic_ms
@@ -117,6 +122,8 @@ class CheckupApi(Handlers):
             "clock_off_ms": self._off_ms((own_ms, own_ms)),
             "etcd": etcd,
             "etcd_full": any(etcd.values()) and etcd_full,
+            "etcd_versions": {name: one for name, one in self._etcd.connections.versions.items() if etcd.get(name)},
+            "backups": backups,
             "foreign_etcd": self._etcd.foreign_endpoints,
             "foreign_managers": sorted(core.etcd_split.rivals.values()),
             "unregistered_managers": sorted(core.etcd_split.strangers().values()),
