@@ -56,7 +56,7 @@ class Place:
         return {path: path.read_bytes() for path in self.path.rglob("*") if path.is_file()}
 
     def backup(self, action: str, *more: object, status: int = 0) -> Any:
-        cluster = self.cluster if action == "create" else ()
+        cluster = self.cluster if action in {"create", "run"} else ()
         return shadowq("backup", action, *self.options, *cluster, *more, status=status)
 
     def restore(self, *more: object, status: int = 0) -> Any:

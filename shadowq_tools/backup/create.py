@@ -8,19 +8,21 @@ queue. One queue without a quorum does not keep the others from being saved.
 from __future__ import annotations
 
 import secrets
+from contextlib import suppress
 
 from msgspec.structs import replace
 
 from distribution_manager.admin.backup_messages import Catalog, decode
 from distribution_manager.core.cluster.records import QueueMetadata
 from shadowq.admin import routes
-from shadowq.client.admin import AdminClient
+from shadowq.admin.backup import BackupRecord
+from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.now import utc_text
 from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey
 from shadowq.version import VERSION
 from shadowq_tools.backup.consistent_cut import consistent_cut, effects_in
-from shadowq_tools.backup.errors import BackupError, DamagedError
+from shadowq_tools.backup.errors import BackupError, DamagedError, RestoreFirstError
 from shadowq_tools.backup.manifest import Manifest, ShardCopy
 from shadowq_tools.backup.repository import Repository, Writer, writing
 from shadowq_tools.backup.shard_copier import ShardCopier
@@ -58,16 +60,41 @@ def create(
             writer.stored.clear()
         try:
             former = repository.manifest(newest) if newest and not full else None
-            if former is not None and (lost := _lost_queues(former, catalog)):
-                raise BackupError(
-                    f"the cluster lacks {len(lost):,} of the queues of backup {newest}, such as {min(lost)}: restore "
-                    "that first, or give this cluster another repository. If they are not needed, add --full once"
+            if former is not None and (lost := _lost(former, catalog)):
+                raise RestoreFirstError(
+                    f"the cluster lacks {lost}: restore first, or give this cluster another repository. If they are "
+                    "not needed, run shadowq backup create --full once"
                 )
             manifest = _Backup(admin, writer, work, former, survivors=survivors).make(newest + 1, catalog)
         except DamagedError as error:
             raise BackupError(f"{error}: make a backup that needs no earlier one, with --full") from error
         writer.commit(manifest)
         return manifest, writer.written_bytes
+
+
+def lost_messages(admin: AdminClient) -> list[str]:
+    """Warnings that no manifest has: only earlier backups hold these messages."""
+    lost = set[str]()
+    with suppress(ClusterError):  # the backup is complete, and earlier releases cannot tell
+        lost = {one["queue"] for node in admin.call(routes.STORAGE())["nodes"] for one in node["lost"]}
+    return [
+        f"queue {name} has lost messages: keep the earlier backups, and see shadowq doctor" for name in sorted(lost)
+    ]
+
+
+def report(admin: AdminClient, news: BackupRecord) -> None:
+    """Tells the cluster, unless its etcd is down or its managers are of an earlier release."""
+    with suppress(ClusterError):
+        admin.call(routes.REPORT_BACKUP({}, news))
+
+
+def _lost(former: Manifest, catalog: Catalog) -> str:
+    """What must be restored before the next backup, or ""."""
+    if lost := _lost_queues(former, catalog):
+        return f"{len(lost):,} of the queues of backup {former.number}, such as {min(lost)}"
+    is_empty = not (catalog.queues or catalog.access.keys or catalog.access.operators)
+    had_access = former.access.keys or former.access.operators
+    return f"the access keys and operators of backup {former.number}" if is_empty and had_access else ""
 
 
 def _lost_queues(former: Manifest, catalog: Catalog) -> set[str]:

@@ -11,3 +11,11 @@ class BackupError(ShadowQError):
 
 class DamagedError(BackupError):
     """An object is missing, or is not what was written. Whoever reports it adds what to do."""
+
+
+class LockedError(BackupError):
+    """Another command holds the repository's lock."""
+
+
+class RestoreFirstError(BackupError):
+    """The cluster looks like the empty successor of the one that was backed up."""

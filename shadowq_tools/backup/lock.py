@@ -13,7 +13,7 @@ import time
 from contextlib import suppress
 from typing import Self
 
-from shadowq_tools.backup.errors import BackupError
+from shadowq_tools.backup.errors import BackupError, LockedError
 from shadowq_tools.backup.targets import Target
 
 LOCK = "lock-"
@@ -56,7 +56,7 @@ class Lock:
             raise BackupError(f"{self._target} does not list what was just written: use a store that does")
         for name, written_s in locks.items():
             if (left_s := written_s + LEASE_SECONDS - now_s) > 0:
-                raise BackupError(
+                raise LockedError(
                     f"another command is writing to {self._target}: try again when it has ended. If it was killed, "
                     f"its lock expires in {left_s:.0f} s"
                 )

@@ -168,7 +168,7 @@ class Writer:
         self.repository = repository
         self.stored = repository.chunks()
         self._before = frozenset(self.stored)
-        self._lock = lock
+        self.lock = lock
         self._begun: set[str] = set()
         self._sizes: list[int] = []
         self._manifests: list[str] = []
@@ -192,7 +192,7 @@ class Writer:
     def commit(self, manifest: Manifest) -> None:
         self.remove(map(chunk_name, self._begun - self._before - manifest.chunks()))
         self.repository.write_label()
-        self._lock.check()
+        self.lock.check()
         self._manifests.append(manifest_name(manifest.number))
         self._sizes.append(self.repository.write(self._manifests[-1], encode(manifest)))
 
@@ -203,7 +203,7 @@ class Writer:
     def remove(self, names: Iterable[str]) -> None:
         """In this order. It stops at the first failure."""
         for name in names:
-            self._lock.check()
+            self.lock.check()
             self.repository.target.remove(name)
 
 

@@ -1,27 +1,28 @@
-"""``shadowq backup create|list|check|prune`` and ``shadowq restore``. The work is done in ``backup/``."""
+"""``shadowq backup ACTION`` and ``shadowq restore``. The work is done in ``backup/``."""
 
 from __future__ import annotations
 
 import argparse
 import signal
+import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from shadowq.admin import routes
-from shadowq.client.admin import ClusterError, Record
+from shadowq.client.admin import Record
 from shadowq.now import utc_text
 from shadowq.protocol.limits import MIB
-from shadowq.text.terminal import fail, notify
-from shadowq_tools.backup import check_and_prune
-from shadowq_tools.backup.create import create
+from shadowq.text.terminal import FAILED, fail, notify
+from shadowq_tools.backup import check_and_prune, etcd_snapshots
+from shadowq_tools.backup.create import create, lost_messages, report
 from shadowq_tools.backup.errors import BackupError, DamagedError
 from shadowq_tools.backup.key_file import read_spellings
 from shadowq_tools.backup.manifest import Manifest
 from shadowq_tools.backup.repository import Repository, open_repository
 from shadowq_tools.backup.restore import GO_ON, abort, restore
 from shadowq_tools.backup.restore_plan import Wish
+from shadowq_tools.backup.scheduled import Round
 from shadowq_tools.backup.targets import DirectoryTarget
 from shadowq_tools.backup.work import Work
 from shadowq_tools.cli.arguments import ATTENTION, add_local_command, is_age, positive_number, print_result, time_ms
@@ -41,9 +42,10 @@ def add_commands(commands: Any) -> None:
         "--survivors", action="store_true", help="before shadowq recover: copy what the reachable replicas have"
     )
     add_manager_options(new)
+    _add_round(add_local_command(actions, "run", run_round, "for timers: back up, prune and check, if that is due"))
 
     _add_upkeep(actions, "list", run_list, "list the backups")
-    _add_upkeep(actions, "check", run_check, "verify all backups, and list the damaged ones")
+    _add_upkeep(actions, "check", run_check, "verify all backups and snapshots of etcd, and list the damaged ones")
     prune = _add_upkeep(actions, "prune", run_prune, "remove old backups and unreferenced data")
     prune.add_argument("--keep-last", type=positive_number, required=True, metavar="N", help="keep the N newest")
     prune.add_argument(
@@ -55,7 +57,28 @@ def add_commands(commands: Any) -> None:
     )
     prune.add_argument("--dry-run", action="store_true", help="only show what would be removed")
 
+    text = "write the newest snapshot of etcd to standard output"
+    snapshot = actions.add_parser("etcd-snapshot", help=text, description=text)
+    snapshot.set_defaults(run=run_etcd_snapshot)
+    _add_place(snapshot)
+    snapshot.add_argument("--before", type=time_ms, metavar="TIME", help="the newest before this, such as 2026-01-31")
+
     _add_restore(add_local_command(commands, "restore", run_restore, "restore queues from a backup, as new queues"))
+
+
+def _add_round(command: argparse.ArgumentParser) -> None:
+    command.epilog = f"Exit status: 0 if all is well or nothing is due; {ATTENTION} for warnings; 1 for errors."
+    _add_place(command)
+    for flag, default, text in (
+        ("--every-s", 900, "seconds between backups"),
+        ("--keep-last", 96, "keep the N newest backups"),
+        ("--keep-daily", 14, "also keep one backup per day for N days, and N snapshots of etcd"),
+    ):
+        command.add_argument(
+            flag, type=positive_number, default=default, metavar="N", help=f"{text} (default: {default})"
+        )
+    command.add_argument("--etcd", default="", metavar="URL,...", help="save a daily snapshot of etcd, with etcdctl")
+    add_manager_options(command)
 
 
 def _add_restore(command: argparse.ArgumentParser) -> None:
@@ -163,9 +186,10 @@ def _listed(items: list[int] | list[str]) -> str:
 
 def run_create(options: argparse.Namespace) -> int:
     options.goes_on = "the earlier backups are unchanged"
+    admin = admin_client(options)
     with _working() as work:
         manifest, written_bytes = create(
-            admin_client(options), _repository(options), work, full=options.full, survivors=options.survivors
+            admin, _repository(options), work, full=options.full, survivors=options.survivors
         )
     shown = _shown(manifest) | {"written_bytes": written_bytes}
     text = (
@@ -173,13 +197,42 @@ def run_create(options: argparse.Namespace) -> int:
         f"messages, {shown['access_keys']:,} access keys; {written_bytes / MIB:,.1f} MiB written and read back"
     )
     print_result(options, shown, text)
-    lost = set[str]()
-    with suppress(ClusterError):  # the backup is complete, and earlier releases cannot tell
-        lost = {one["queue"] for node in admin_client(options).call(routes.STORAGE())["nodes"] for one in node["lost"]}
-    keep = [
-        f"queue {queue} has lost messages: keep the earlier backups, and see shadowq doctor" for queue in sorted(lost)
-    ]
-    return _warn([*manifest.warnings, *keep])
+    if not (warnings := [*manifest.warnings, *lost_messages(admin)]):  # a backup of survivors always has one
+        report(admin, {"good_ms": manifest.unix_ms})
+    return _warn(warnings)
+
+
+def run_round(options: argparse.Namespace) -> int:
+    options.goes_on = "the next round does the rest"
+    keep, etcd = check_and_prune.Keep(options.keep_last, options.keep_daily), options.etcd.replace(",", " ").split()
+    with _working() as work:
+        done = Round(admin_client(options), work, options.every_s * 1000, keep, etcd)
+        done.run(lambda: _repository(options))
+    print_result(
+        options, {"notes": done.notes, "warnings": done.warnings, "errors": done.errors}, "\n".join(done.notes)
+    )
+    exit_status = _warn([*done.warnings, *done.errors])
+    return FAILED if done.errors else exit_status
+
+
+def run_etcd_snapshot(options: argparse.Namespace) -> int:
+    if sys.stdout.isatty():
+        return fail("a snapshot is binary and holds secrets: redirect it, as in > etcd.backup")
+    repository = _repository(options)
+    times = etcd_snapshots.times(repository)
+    unix_ms = max((one for one in times if options.before is None or one < options.before), default=None)
+    if unix_ms is None:
+        advice = f"the oldest is of {utc_text(times[0])}" if times else "shadowq backup run --etcd saves them"
+        return fail(f"{repository.target} has no such snapshot of etcd: {advice}")
+    try:
+        sys.stdout.buffer.writelines(etcd_snapshots.read(repository, unix_ms))
+        sys.stdout.buffer.flush()
+    except DamagedError as error:
+        return fail(f"{error}: discard the output, and add --before {utc_text(unix_ms)}")
+    except OSError as error:
+        return fail(f"cannot write the snapshot ({error.strerror}): discard the output, and redirect it elsewhere")
+    notify(f"wrote the snapshot of etcd of {utc_text(unix_ms)}")
+    return 0
 
 
 def run_list(options: argparse.Namespace) -> int:
@@ -197,12 +250,19 @@ def run_list(options: argparse.Namespace) -> int:
 
 def run_check(options: argparse.Namespace) -> int:
     with _working() as work:
-        problems = check_and_prune.check(_repository(options), work)
+        problems = check_and_prune.check(repository := _repository(options), work)
+        snapshots = {utc_text(unix_ms): problem for unix_ms, problem in etcd_snapshots.check(repository).items()}
     intact = [number for number, problem in problems.items() if not problem]
     damaged = {number: problem for number, problem in problems.items() if problem}
-    print_result(options, {"intact": intact, "damaged": damaged}, f"intact backups: {_listed(intact)}")
+    text = f"intact backups: {_listed(intact)}"
+    if snapshots:
+        text += f"\nintact snapshots of etcd: {_listed([time for time, problem in snapshots.items() if not problem])}"
+    print_result(options, {"intact": intact, "damaged": damaged, "etcd_snapshots": snapshots}, text)
+    exit_status = 0
+    for problem in filter(None, snapshots.values()):
+        exit_status = fail(f"{problem}: remove the folder of this snapshot of etcd, or wait until it is pruned")
     if not damaged:
-        return 0
+        return exit_status
     found = f"damaged backups: {_listed(list(damaged))} ({damaged[max(damaged)]})"
     return fail(f"{found}: make a new one with shadowq backup create --full")
 

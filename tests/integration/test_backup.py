@@ -129,7 +129,7 @@ def test_a_deleted_queue_is_back_with_order_and_deduplication_but_old_receipts_a
     assert "full restore needs an empty cluster" in place.restore(status=1)
     assert "only for a FIFO queue" in place.restore("--as", "q", status=1)
     queues.call("delete_queue", "q.fifo")
-    assert "restore that first" in place.backup("create", status=1)
+    assert "restore first" in place.backup("create", status=1)
     assert (place.restore("--dry-run")["queues"], queues.names()) == ({"q.fifo": None}, [])
 
     assert place.restore()["queues"] == {"q.fifo": 3}
@@ -151,7 +151,7 @@ def test_a_timer_hides_neither_a_deleted_queue_nor_those_that_are_not_restored_y
     for name in "ab":
         queues.call("delete_queue", name)
     place.restore("--queue", "a")
-    assert "such as b: restore that first" in place.backup("create", status=1)
+    assert "such as b: restore first" in place.backup("create", status=1)
     place.backup("create", "--full")
     assert "restore it with --backup 1" in place.restore("--queue", "b", status=1)
 
