@@ -258,3 +258,19 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} has detected a rollback of etcd or a disk, or a damaged disk'
           runbook: docs/alerts.md#shadowqrestored
+      # Half of the managers that reach etcd must agree.
+      - alert: ShadowQBackupOverdue
+        expr: avg(shadowq_backup_overdue and shadowq_etcd_up == 1) >= 0.5
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: 'The last good backup is too old, or there is none'
+          runbook: docs/alerts.md#shadowqbackupoverdue
+      # One host's good round clears the problem of another, until that one fails again: max_over_time bridges this.
+      - alert: ShadowQBackupFailing
+        expr: avg(max_over_time(shadowq_backup_failing[10m]) and shadowq_etcd_up == 1) >= 0.5
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Scheduled backups report a problem'
+          runbook: docs/alerts.md#shadowqbackupfailing

@@ -469,3 +469,41 @@ tests:
               summary: 'Queues have failed over: owner slow'
               runbook: docs/alerts.md#shadowqfailover
       - {alertname: ShadowQFailover, eval_time: 30m}
+
+  - name: one manager neither raises nor hides an overdue backup
+    interval: 1m
+    input_series:
+      - {series: 'shadowq_backup_overdue{instance="m1"}', values: 1x39 0x30}
+      - {series: 'shadowq_backup_overdue{instance="m2"}', values: 0x19 1x19 0x30}
+      - {series: 'shadowq_backup_overdue{instance="m3"}', values: 0x39 1x30}
+      - {series: 'shadowq_etcd_up{instance="m1"}', values: 1x70}
+      - {series: 'shadowq_etcd_up{instance="m2"}', values: 1x39 0x30}
+      - {series: 'shadowq_etcd_up{instance="m3"}', values: 1x39 0x30}
+    alert_rule_test:
+      - {alertname: ShadowQBackupOverdue, eval_time: 18m}
+      - alertname: ShadowQBackupOverdue
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: 'The last good backup is too old, or there is none'
+              runbook: docs/alerts.md#shadowqbackupoverdue
+      - {alertname: ShadowQBackupOverdue, eval_time: 60m}
+
+  - name: one failed round passes, but not a host that fails between the good rounds of others
+    interval: 1m
+    input_series:
+      - {series: 'shadowq_backup_failing{instance="m1"}', values: 1x14 0x24 1x9 0x4 1x9 0x4 1x9 0x30}
+      - {series: 'shadowq_backup_failing{instance="cut-off"}', values: 1x110}
+      - {series: 'shadowq_etcd_up{instance="m1"}', values: 1x110}
+      - {series: 'shadowq_etcd_up{instance="cut-off"}', values: 0x110}
+    alert_rule_test:
+      - {alertname: ShadowQBackupFailing, eval_time: 32m}
+      - alertname: ShadowQBackupFailing
+        eval_time: 75m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: 'Scheduled backups report a problem'
+              runbook: docs/alerts.md#shadowqbackupfailing
+      - {alertname: ShadowQBackupFailing, eval_time: 100m}

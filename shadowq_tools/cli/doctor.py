@@ -18,10 +18,11 @@ from shadowq.client.admin import AdminClient, ClusterError
 from shadowq_tools import verdict_texts
 from shadowq_tools.cli import flow_diagnosis, saturation_texts, storage_checks
 from shadowq_tools.cli.arguments import ATTENTION, add_local_command, print_result
-from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
+from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client, choose_cluster
 from shadowq_tools.cli.doctor_checks import diagnose, diagnose_outage
 from shadowq_tools.cli.findings import Finding, Look
 from shadowq_tools.cli.region_loss import region_loss_warnings
+from shadowq_tools.cli.upkeep_checks import upkeep_warnings
 from shadowq_tools.local_cluster.status import left_out
 
 THREADS_MAX: Final = 32
@@ -48,7 +49,8 @@ def run_doctor(options: argparse.Namespace) -> int:
     saturations = now.status.get("saturations", [])
     text += "".join(f"\n\n{saturation_texts.problem(row)}" for row in saturations if not row["overloaded"])
     text += "".join(f"\n\n{note}" for note in (*storage_checks.notes(now.storage), *flow_diagnosis.notes(now)))
-    warnings = report["warnings"] = region_loss_warnings(now)
+    upkeep = () if choose_cluster(options).is_local else upkeep_warnings(now)  # shadowq up is for trying things out
+    warnings = report["warnings"] = [*region_loss_warnings(now), *upkeep]
     text = "\n\n".join([text, *warnings])
     print_result(options, report | {"thorough": before is not None, "saturations": saturations}, text)
     return ATTENTION if findings else 0

@@ -24,6 +24,7 @@ from shadowq.protocol.saturation import LINK
 from shadowq_tools import verdict_texts
 from shadowq_tools.cli import flow_diagnosis, saturation_texts, storage_checks
 from shadowq_tools.cli.findings import Finding, Look
+from shadowq_tools.cli.upkeep_checks import backup_findings
 from shadowq_tools.local_cluster.status import first_names, mixed_releases
 
 CLOCK_OFF_MS_MAX: Final = 1_000
@@ -487,5 +488,5 @@ CHECKS: Final[tuple[Callable[[Look], Iterator[Finding]], ...]] = (
     ),
     *(_overloads, _room, _full_queues, _connections, _refused_clients, _dead_letter_queues, _consumers),
     flow_diagnosis.queue_troubles,
-    *(_shared_databases, _certificates, _clocks, _unsaved_usage, _releases),
+    *(_shared_databases, _certificates, _clocks, _unsaved_usage, backup_findings, _releases),
 )
