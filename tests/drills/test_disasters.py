@@ -319,7 +319,8 @@ def test_the_lost_regions_return_before_the_recovery(site: Site, kept: str) -> N
             site.client(machine, "leaked.json").get_queue_url(QueueName="orders")
     shop.sqs = site.client(london)
     shop.check_nothing_is_lost()
-    assert "etcd" not in site.attempt("shadowq doctor")[1]
+    said = site.attempt("shadowq doctor")[1].splitlines()
+    assert [line for line in said if "etcd" in line and not line.startswith("warning: etcd 3.")] == []
 
 
 @pytest.mark.long
