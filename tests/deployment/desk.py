@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import json
 import os
+import re
 import shutil
 import subprocess
+import tomllib
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from tests.deployment.debian import ROOT, fill
 from tests.deployment.empty_machines import Machine, empty_machines
+from tests.deployment.load import parse_key, under_load
 
 FURNISH = """
 echo 'StrictHostKeyChecking accept-new' > /root/.ssh/config
@@ -20,6 +25,8 @@ apt-get update
 DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get install --yes python3-venv curl openssl
 """
 ENTER = "cd ~/shadowq-live; source venv/bin/activate; umask 077"
+PROXIES = {"frankfurt": "1423", "paris": "2341", "london": "3142"}
+"""The hosts that each prefers. The digits are its port, too."""
 
 
 class Desk:
@@ -37,6 +44,48 @@ class Desk:
 
     def run(self, script: str, status: int = 0) -> subprocess.CompletedProcess[str]:
         return self.machine.run(f"{ENTER}; {script}", status)
+
+    def json(self, command: str, status: int = 0) -> Any:
+        return json.loads(self.run(f"shadowq {command} --json", status).stdout)
+
+    @property
+    def network(self) -> list[str]:
+        """The start of a command that runs a program of the tests in the desk's network."""
+        return ["nsenter", f"--target={self.machine.pid}", "--net"]
+
+    def old_guide(self, version: str) -> list[str]:
+        """Puts that release into ~/old, and returns the blocks of commands of its docs/production.md."""
+        releases = tomllib.loads((ROOT / "tests/releases.toml").read_text())["releases"]
+        commit = next(release["commit"] for release in releases if release["version"] == version)
+        home = self.machine.path("/root")
+        subprocess.run(f"git archive --prefix=old/ {commit} | tar -xC {home}", shell=True, cwd=ROOT, check=True)
+        return re.findall(r"^```sh\n(.*?)^```", (home / "old/docs/production.md").read_text(), re.S | re.M)
+
+    def releases(self) -> list[str]:
+        """Of all managers and nodes, once the cluster is healthy."""
+        status = self.json("status --wait-s 180")
+        return [process["version"] for process in status["managers"] + status["nodes"]]
+
+    def processes(self) -> list[str]:
+        """The process ids of each host's first services."""
+        return [host.run("systemctl show -p MainPID shadowq-{etcd,node,manager}").stdout for host in self.hosts]
+
+    def start_proxies(self) -> None:
+        """One for each region, and a key for their clients."""
+        self.follow("python3 -m venv ~/proxy; ~/proxy/bin/pip install --quiet .")
+        for order in PROXIES.values():
+            endpoints = ",".join(f"https://q{number}.example.org:9324" for number in order)
+            options = f"--listen 127.0.0.1:{order} --endpoints {endpoints} --tls-ca $PWD/ca.crt"
+            self.run(f"systemd-run ~/proxy/bin/shadowq proxy {options}")
+            self.run(f"curl -fs --retry 60 --retry-delay 1 --retry-all-errors http://127.0.0.1:{order}/readyz")
+        self.run("shadowq keys create load > load.key")
+
+    @contextmanager
+    def load(self, history: Path) -> Iterator[None]:
+        """Through the proxies. No call may fail, and every message is accounted for."""
+        endpoints = {region: f"http://127.0.0.1:{port}" for region, port in PROXIES.items()}
+        with under_load(history, endpoints, parse_key(self.run("cat load.key").stdout), enter=self.network):
+            yield
 
 
 @contextmanager

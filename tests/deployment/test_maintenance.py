@@ -5,69 +5,39 @@ The clients use a proxy for each region, and every message is accounted for. The
 
 from __future__ import annotations
 
-import json
-import os
 import re
-import signal
-import subprocess
-import tomllib
 from collections.abc import Iterator
 
 import pytest
 
 from shadowq.version import VERSION
 from tests.deployment.desk import Desk, new_desk
-from tests.deployment.empty_machines import ROOT
-from tests.deployment.load import parse_key, under_load
 from tests.drills.disasters.site import blocks_of
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(2400)]
 
 PAGE = blocks_of("init.md")
-RELEASES = tomllib.loads((ROOT / "tests/releases.toml").read_text())["releases"]
-OLD_COMMIT = next(release["commit"] for release in RELEASES if release["version"] == "0.3.0")
-PROXIES = {"frankfurt": "1423", "paris": "2341", "london": "3142"}
-"""The hosts that each prefers. The digits are its port, too."""
 
 
 @pytest.fixture(scope="module")
 def desk(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Desk]:
-    with new_desk(pytestconfig, tmp_path_factory.mktemp("machines"), hosts=4) as desk:
-        home = desk.machine.path("/root")
-        subprocess.run(f"git archive --prefix=old/ {OLD_COMMIT} | tar -xC {home}", shell=True, cwd=ROOT, check=True)
-        steps = re.findall(r"^```sh\n(.*?)^```", (home / "old/docs/production.md").read_text(), re.S | re.M)
-        desk.follow("".join(steps[:6]), "old")
-        desk.follow("python3 -m venv ~/proxy; ~/proxy/bin/pip install --quiet .")
-        for order in PROXIES.values():
-            endpoints = ",".join(f"https://q{number}.example.org:9324" for number in order)
-            options = f"--listen 127.0.0.1:{order} --endpoints {endpoints} --tls-ca $PWD/ca.crt"
-            desk.run(f"systemd-run ~/proxy/bin/shadowq proxy {options}")
-            desk.run(f"curl -fs --retry 60 --retry-delay 1 --retry-all-errors http://127.0.0.1:{order}/readyz")
-        desk.run("shadowq keys create load > load.key")
-        yield desk
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _load(desk: Desk, tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    """One for all tests, so that queues of release 0.3 go through every step."""
-    endpoints = {region: f"http://127.0.0.1:{port}" for region, port in PROXIES.items()}
-    key, enter = parse_key(desk.run("cat load.key").stdout), ["nsenter", f"--target={desk.machine.pid}", "--net"]
-    with under_load(tmp_path_factory.mktemp("load") / "history.jsonl", endpoints, key, enter=enter):
-        yield
-
-
-def _releases(desk: Desk) -> list[str]:
-    status = json.loads(desk.run("shadowq status --wait-s 180 --json").stdout)
-    return [process["version"] for process in status["managers"] + status["nodes"]]
+    """With one load for all tests, so that queues of release 0.3 go through every step."""
+    folder = tmp_path_factory.mktemp("machines")
+    with new_desk(pytestconfig, folder, ["bookworm"] * 4, root_login=True) as desk:
+        desk.follow("".join(desk.old_guide("0.3.0")[:6]), "old")
+        desk.start_proxies()
+        with desk.load(folder / "history.jsonl"):
+            yield desk
 
 
 def test_upgrade_from_0_3(desk: Desk) -> None:
     upgrade, finish = PAGE["Upgrade"]
-    assert {release[:5] for release in _releases(desk)} == {"0.3.0"}
+    assert {release[:5] for release in desk.releases()} == {"0.3.0"}
     desk.run(upgrade)
-    assert _releases(desk) == [VERSION] * 6
+    assert desk.releases() == [VERSION] * 6
     desk.run(finish)
+    desk.hosts[0].run("ss -Hltn | grep -E ':9[79]24 '", status=1)
 
 
 def test_renewal_changes_every_certificate_and_restarts_nothing(desk: Desk) -> None:
@@ -77,13 +47,10 @@ def test_renewal_changes_every_certificate_and_restarts_nothing(desk: Desk) -> N
         stored = "sha256sum me.crt; ssh q1.example.org sha256sum /etc/prometheus/prometheus.crt"
         return set(desk.run(f"{served}; {stored}").stdout.splitlines())
 
-    def processes() -> list[str]:
-        return [host.run("systemctl show -p MainPID shadowq-{etcd,node,manager}").stdout for host in desk.hosts]
-
-    old, running = certificates(), processes()
+    old, running = certificates(), desk.processes()
     desk.run(*PAGE["Renew certificates"])
     wait_for(lambda: not certificates() & old, 120, "new certificates on every port")
-    assert processes() == running
+    assert desk.processes() == running
 
 
 def test_a_lost_machine_is_replaced(desk: Desk) -> None:
@@ -92,8 +59,7 @@ def test_a_lost_machine_is_replaced(desk: Desk) -> None:
     refusal = desk.hosts[3].run("WAIT_S=1 bash ~/early/install.sh apply", status=1).stderr
     assert "q1.example.org is being replaced, but runs" in refusal
 
-    desk.hosts[0].run("ip link set eth0 down")
-    os.kill(desk.hosts[0].pid, signal.SIGKILL)
+    desk.hosts[0].power_off()
     desk.run(replace)
     etcdctl = "etcdctl --endpoints https://q4.example.org:2379 --cacert etcd-ca.crt --cert etcd.crt --key etcd.key"
     members = desk.hosts[3].run(f"cd /etc/shadowq; {etcdctl} member list").stdout
@@ -103,7 +69,7 @@ def test_a_lost_machine_is_replaced(desk: Desk) -> None:
     # the new machine is now part of every quorum
     desk.hosts[1].run("systemctl stop shadowq-{manager,node,etcd}")
     desk.run("shadowq keys create later; ./deploy.sh")
-    assert _releases(desk) == [VERSION] * 6
+    assert desk.releases() == [VERSION] * 6
 
 
 def test_a_setting_that_stops_a_manager_reaches_one_host_and_is_undone(desk: Desk) -> None:
@@ -113,4 +79,4 @@ def test_a_setting_that_stops_a_manager_reaches_one_host_and_is_undone(desk: Des
         assert "the manager on q4.example.org is not ready" in desk.run(install, status=1).stderr
     desk.run("curl -fs --cacert ca.crt https://q2.example.org:9324/readyz; rm manager.toml")
     desk.run(*PAGE["Change settings"])
-    desk.run("for host in q{2,3,4}.example.org; do : < /dev/tcp/$host/9724; done")
+    desk.run("for host in q{2,3,4}.example.org; do : < /dev/tcp/$host/9824; done")

@@ -1,7 +1,8 @@
 """docs/production.md is true, and every command works on the cluster that it makes.
 
 The page's commands run unchanged, in one shell, on a fourth machine that stands for the reader's computer. systemd,
-ssh, apt, pip, etcd and Prometheus are Debian's. The tests share the cluster; the last one takes a region away.
+ssh, sudo, apt, pip, etcd and Prometheus are those of Debian 12 on the first host, and of Debian 13 on the others. None
+lets root in. The bucket is moto's. The tests share the cluster; the last one takes a region away.
 """
 
 from __future__ import annotations
@@ -9,7 +10,10 @@ from __future__ import annotations
 import argparse
 import json
 import re
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import pytest
@@ -43,10 +47,28 @@ END
 """
 """What the reader does while a machine is away."""
 
+HOLD_APT = """
+import fcntl, os, time
+fcntl.lockf(lock := open("/var/lib/apt/lists/lock", "w"), fcntl.LOCK_EX)
+while not os.path.lexists("/etc/systemd/system/etcd.service"):
+    time.sleep(1)
+time.sleep(5)
+"""
+"""Until some time after install.sh has masked etcd, which is its last step before it calls apt-get."""
+S3 = "http://pager.example.org:5000"
+CREDENTIALS = blocks_of("init.md")["Backups"][0].replace("https://s3.example.org", S3).replace("...", "test")
+WORKER = """
+import json, os, shadowq
+key = json.load(open("shop.json"))
+os.environ |= {"AWS_ACCESS_KEY_ID": key["AccessKeyId"], "AWS_SECRET_ACCESS_KEY": key["SecretAccessKey"]}
+print(shadowq.BlockingClient("q2.example.org:9724", ca_file="ca.crt").attributes("orders"))
+"""
+
 NOT_FOR_DEPLOYMENTS = {"up", "add", "remove", "down", "restart", "kill", "freeze", "resume"}
-ELSEWHERE = {"manager", "node", "completion", "dev", "bridge", "migrate", "worker", "proxy"}
+ELSEWHERE = {"manager", "node", "completion", "dev", "bridge", "migrate", "worker", "proxy", "backup etcd-snapshot"}
 """systemd runs the first two, the third has a test below, dev is no part of any cluster, and tests/kafka/ has
-the brokers that a bridge needs. Migrations, workers and proxies run beside applications."""
+the brokers that a bridge needs. Migrations, workers and proxies run beside applications.
+Snapshots have a test below."""
 MANAGERS = "--manager q1.example.org:9424"
 TLS = "--tls-ca ca.crt --tls-cert me.crt --tls-key me.key"
 SHOP = "python -c 'from shop import *; {}'"
@@ -63,7 +85,7 @@ SITE: str = re.findall(r"^```toml\n(name = .*?)^```", (ROOT / "docs/drills.md").
 TOUR: list[str | tuple[str, Callable[[Any], object]]] = [
     ("init .", lambda out: out["context"] == "live"),
     ("status", lambda out: [node["state"] for node in out["nodes"]] == ["up"] * 3),
-    ("doctor", lambda out: len(out["managers"]) == 3 and out["findings"] == out["warnings"] == []),
+    ("doctor", lambda out: len(out["managers"]) == 3 and out["findings"] == [] and _only_old_etcd(out)),
     (
         "usage --queue orders",
         lambda out: [(row["user"], row["sent"], row["deleted"]) for row in out] == [("shop", 2, 2)],
@@ -102,11 +124,11 @@ TOUR: list[str | tuple[str, Callable[[Any], object]]] = [
     ("upgrade --finish", lambda out: out["shards_behind"] == 0),
     ("restored", lambda out: not (out["waiting"] or out["unlisted"]) and out["verdicts"][0]["state"] == "available"),
     ("recover", lambda out: not out["plan"]["queues"]),
-    "openssl rand -hex 32 > backup.key",
     ("backup create backups --key-file backup.key", lambda out: out["queues"]["orders-again"] == 3),
     ("backup list backups --key-file backup.key", lambda out: [row["access_keys"] for row in out] == [1]),
     ("backup prune backups --key-file backup.key --keep-last 1", lambda out: out["kept"] == [1]),
     ("backup check backups --key-file backup.key", lambda out: out["intact"] == [1]),
+    ("backup run backups --key-file backup.key", lambda out: out["errors"] == out["warnings"] == []),
     (
         "restore backups --key-file backup.key --queue orders-again --as orders-old",
         lambda out: out["queues"] == {"orders-old": 3},
@@ -133,16 +155,36 @@ TOUR: list[str | tuple[str, Callable[[Any], object]]] = [
     SHOP.format('here.delete_queue(QueueUrl=queue + "-again")'),
     SHOP.format('here.set_queue_attributes(QueueUrl=queue, Attributes={"ShadowFactor": "1"})'),
     ("evacuate london", lambda out: out["evacuated"]),
-    "ssh q3.example.org systemctl stop shadowq-{manager,node}",
+    "./on.sh q3.example.org systemctl stop shadowq-{manager,node}",
     ("forget node-london", lambda out: out["forgotten"] == "node-london"),
     ("status --wait-s 60", lambda out: len(out["nodes"]) == 2),
 ]
 """Commands of ``shadowq`` with what must hold for their JSON, and between them lines for the shell."""
 
 
+def _only_old_etcd(doctor: Any) -> bool:
+    return [warning.split()[:3] for warning in doctor["warnings"]] == [["warning:", "etcd", "3.4.23"]]
+
+
+@contextmanager
+def _bucket(desk: Desk) -> Iterator[None]:
+    server = [*desk.network, sys.executable, "-m", "moto.server", "--host", "10.0.0.1", "--port", "5000"]
+    with subprocess.Popen(server, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as moto:
+        try:
+            desk.machine.run(f"curl -fs --retry 60 --retry-delay 1 --retry-all-errors -X PUT {S3}/example-backups")
+            desk.machine.path("/root/s3-credentials").write_text(CREDENTIALS, encoding="utf-16")
+            yield
+        finally:
+            moto.kill()
+
+
 @pytest.fixture(scope="module")
 def desk(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Desk]:
-    with new_desk(pytestconfig, tmp_path_factory.mktemp("machines"), hosts=3) as desk:
+    """As on rented machines, the second host's apt is busy at first, and the third calls from another address."""
+    releases = ("bookworm", "trixie", "trixie")
+    with new_desk(pytestconfig, tmp_path_factory.mktemp("machines"), releases) as desk, _bucket(desk):
+        desk.hosts[1].run(f"systemd-run python3 -c '{HOLD_APT}'")
+        desk.hosts[2].run("ip addr add 10.0.9.9/8 dev eth0; ip route add 10.0.0.0/29 dev eth0 src 10.0.9.9")
         desk.follow("".join(block + (WAIT_FOR_ALERTS if "systemctl stop" in block else "") for block in BLOCKS))
         desk.machine.path("/root/shadowq-live/shop.py").write_text(SHOP_PROGRAM)
         desk.run("python shop.py")
@@ -167,7 +209,14 @@ def test_the_tour_has_every_command() -> None:
 
 @pytest.mark.long
 def test_the_page_leads_to_a_watched_cluster_that_survives_a_machine(desk: Desk) -> None:
-    seen = ["sent ", "nothing is wrong with 3 managers, 3 nodes", "it works", "exit status 3", "paged by both"]
+    seen = [
+        "console: +https://q1.example.org:9924",
+        "sent ",
+        "nothing is wrong with 3 managers, 3 nodes",
+        "it works",
+        "exit status 3",
+        "paged by both",
+    ]
     assert re.search(".*".join(seen), desk.printed, re.S), desk.printed[-5000:]
     desk.hosts[1].run("grep -r 'it works' /var/lib/shadowq/node", status=1)
     disasters = blocks_of("disasters.md")
@@ -176,6 +225,47 @@ def test_the_page_leads_to_a_watched_cluster_that_survives_a_machine(desk: Desk)
 
 def test_the_page_needs_five_commands() -> None:
     assert len(re.split(r"[\n;|&]+", BLOCKS[0].replace("\\\n", "").strip())) == 5
+    assert len((ROOT / "docs/production.md").read_text().splitlines()) < 80
+
+
+@pytest.mark.long
+def test_the_bucket_has_backups_and_a_snapshot_that_no_service_can_read(desk: Desk) -> None:
+    desk.hosts[1].run("systemctl start shadowq-autobackup")
+    desk.run("./backups.sh check; ./backups.sh etcd-snapshot > snapshot; grep -qa managers/manager-paris snapshot")
+    assert desk.run(f"curl -fs {S3}/example-backups").stdout.count("<Key>live/") > 3
+    desk.hosts[1].run("runuser -u shadowq -- cat /etc/shadowq-backups/s3-credentials", status=1)
+
+
+@pytest.mark.long
+def test_a_bucket_that_does_not_work_is_named(desk: Desk) -> None:
+    said = desk.run("shadowq init . --backups s3://misspelt; ./deploy.sh", status=1).stderr
+    desk.run("shadowq init . --backups s3://example-backups/live; ./deploy.sh; shadowq doctor")
+    assert re.search("q1.example.org: the backup failed: .*NoSuchBucket.*correct --backups", said), said
+
+
+@pytest.mark.long
+def test_the_console_and_grpc_need_tls_and_credentials(desk: Desk) -> None:
+    session = "curl -s --cacert ca.crt -o /dev/null -w '%{http_code} ' -X POST https://q2.example.org:9924/session"
+    assert desk.run(f"""{session}; {session} -H "Authorization: Bearer $(cat me.token)" """).stdout == "401 200 "
+    desk.machine.path("/root/shadowq-live/worker.py").write_text(WORKER)
+    assert "VisibilityTimeout" in desk.run("python worker.py").stdout
+    assert "UNAUTHENTICATED" in desk.run("sed /^os.environ/d worker.py | python", status=1).stderr
+
+
+@pytest.mark.long
+def test_logins_follow_the_ssh_configuration_and_failures_say_what_to_do(desk: Desk) -> None:
+    try:
+        said = desk.run("shadowq init . frankfurt=root@q1.example.org {paris=q2,london=q3}.example.org; ./deploy.sh", 1)
+        assert re.match('q1.example.org: logging in failed: .*as the user "admin".*REGION=USER@q1', said.stderr)
+        desk.run(r"printf 'Host q1.*\nUser admin\nRequestTTY force\nRemoteCommand top\n' >> ~/.ssh/config")
+        desk.run("""sed -i 's/"root"/""/' cluster.json; shadowq init .; ./deploy.sh""")
+        desk.hosts[0].run("sed -i s/NOPASSWD/PASSWD/ /etc/sudoers.d/admin; echo 'admin:open sesame' | chpasswd")
+        said = desk.run("setsid --wait ./deploy.sh", status=1)
+        assert re.match("q1.example.org: becoming root failed: .*password is required.*terminal", said.stderr)
+        assert "deployed: " in desk.run("echo 'open sesame' | script --quiet --return -c ./deploy.sh /dev/null").stdout
+    finally:
+        desk.hosts[0].run("sed -i 's/ PASSWD/ NOPASSWD/' /etc/sudoers.d/admin")
+        desk.run("shadowq init . frankfurt=admin@q1.example.org {paris=q2,london=q3}.example.org")
 
 
 @pytest.mark.long
@@ -194,8 +284,12 @@ def test_the_page_needs_five_commands() -> None:
             "its clock differs",
         ),
         ("mv secret kept", "mv kept secret", "/var/lib/shadowq has data of an unknown cluster"),
-        ("sed -i 1iother encryption", "sed -i 1d encryption", "belongs with another /etc/shadowq/encryption"),
-        ("sed -i s/london/rome/ node.toml", "sed -i s/rome/london/ node.toml", 'has data of region = "rome"'),
+        (
+            "sed -i 1i$(openssl rand -hex 32) encryption",
+            "sed -i 1d encryption",
+            "belongs with another /etc/shadowq/encryption",
+        ),
+        ("sed -i s/london/rome/ node.toml", "sed -i s/rome/london/ node.toml", "has data of the region rome"),
         ("sed -i '1ilease-ttl-s = 9' manager.toml", "sed -i 1d manager.toml", "would lose: lease-ttl-s"),
     ],
     ids=["name", "port", "clock", "data", "secret", "region", "edit"],
@@ -206,7 +300,7 @@ def test_deploy_names_a_mistake(desk: Desk, mistake: str, repair: str, message: 
         (line,) = desk.run("./deploy.sh", status=1).stderr.splitlines()
     finally:
         desk.hosts[2].run(f"cd /etc/shadowq; {repair}")
-    assert line.startswith("q3.example.org: ")
+    assert line.startswith("q3.example.org: the check failed: ")
     assert message in line
 
 
@@ -227,8 +321,8 @@ def test_the_nodes_key_is_rotated(desk: Desk) -> None:
     old = keys_in_use()
     desk.run("sed -i 1i$(openssl rand -hex 32) node-key; shadowq init .; ./deploy.sh")
     wait_for(lambda: not keys_in_use() & old, 300, "the rewrite")
-    desk.run("sed -i 2d node-key; shadowq init .; ssh q3.example.org systemctl stop shadowq-node")
-    said = desk.run("trap 'ssh q3.example.org systemctl start shadowq-node' EXIT; ./deploy.sh", status=1).stderr
+    desk.run("sed -i 2d node-key; shadowq init .; ./on.sh q3.example.org systemctl stop shadowq-node")
+    said = desk.run("trap './on.sh q3.example.org systemctl start shadowq-node' EXIT; ./deploy.sh", status=1).stderr
     assert "data may still need a key that node-key has lost" in said
     desk.run("shadowq status --wait-s 180; ./deploy.sh")
 
@@ -241,8 +335,17 @@ def test_every_port_refuses_strangers(desk: Desk) -> None:
         ).stdout
 
     operator, member = (f"--cert {name}.crt --key {name}.key" for name in ("me", "hosts/q1.example.org/etc/etcd"))
-    sockets = desk.run("ssh q1.example.org ss -Hltn").stdout
-    assert set(re.findall(r"(?:0\.0\.0\.0|\*|\[::\]):(\d+)", sockets)) == {"22", "2379", "2380", "9324", "9424", "9524"}
+    sockets = desk.run("./on.sh q1.example.org ss -Hltn").stdout
+    assert set(re.findall(r"(?:0\.0\.0\.0|\*|\[::\]):(\d+)", sockets)) == {
+        "22",
+        "2379",
+        "2380",
+        "9324",
+        "9424",
+        "9524",
+        "9724",
+        "9924",
+    }
     assert status("", "9324/?Action=ListQueues") == "403"
     assert [status("", f"{port}/metrics") for port in (9424, 9524, 2379, 2380)] == ["000"] * 4
     assert status(operator, "9424/admin/status") == status(operator, "9524/identity") == "401"
@@ -284,10 +387,11 @@ def test_bash_completes_commands(desk: Desk) -> None:
 
 @pytest.mark.long
 def test_roles_hold_and_the_log_says_who_did_what(desk: Desk) -> None:
-    desk.run(*blocks_of("init.md")["Add an operator"])
-    desk.run("shadowq log orders --bodies --secret-file ann.token --tls-cert ann.crt --tls-key ann.key")
-    assert "ask an administrator" in desk.run("shadowq drain paris --secret-file ann.token", status=1).stderr
-    journal = desk.run("ssh q1.example.org journalctl -u shadowq-manager -o cat").stdout
+    connect = desk.run(*blocks_of("init.md")["Add an operator"]).stdout.splitlines()[-1]
+    as_ann = f"cd ann; export XDG_CONFIG_HOME=$PWD; {connect}"
+    desk.run(f"{as_ann}; shadowq log orders --bodies")
+    assert "ask an administrator" in desk.run(f"{as_ann}; shadowq drain paris", status=1).stderr
+    journal = desk.run("./on.sh q1.example.org journalctl -u shadowq-manager -o cat").stdout
     for line in (
         "a holder of the cluster's secret: /admin/operators?name=root {",
         "operator root: /admin/operators?name=ann {",

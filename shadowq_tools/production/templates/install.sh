@@ -5,7 +5,7 @@
 #   apply    installs, joins the cluster, and restarts what has changed, once the cluster can spare it
 #   create   like apply, but starts a new etcd if none answers. Only if every host is "new"
 #   wait     waits until the services of all hosts are ready
-#   back-up  shows that this host can make backups, and makes one if it is due
+#   back-up  makes a backup, to show that this host can
 set -euo pipefail
 cd "$(dirname "$0")"
 export LC_ALL=C PATH=$PATH:/usr/local/bin:/usr/sbin

@@ -60,9 +60,9 @@ class Machine:
         """An empty machine gets this one's name."""
         self.power_off()
         shutil.rmtree(self.folder, ignore_errors=True)
-        for path in ("root", "etc/systemd/system", "opt/shadowq", "usr/local/bin"):
+        for path in ("root", "etc/systemd/system", "opt", "usr/local/bin"):
             (self.folder / path).mkdir(parents=True)
-        (self.folder / "opt/shadowq/bin").symlink_to(PROGRAMS)
+        (self.folder / "opt/shadowq").symlink_to(PROGRAMS.parent)
         (self.folder / "usr/local/bin/etcd").symlink_to(find_etcd())
         self.boot()
 
