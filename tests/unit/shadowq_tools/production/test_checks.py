@@ -1,4 +1,4 @@
-"""The checks of install.sh that only compare files. tests/deployment/test_production.py has the others."""
+"""What a host checks before its files are replaced. tests/deployment/ has the checks that need machines."""
 
 from __future__ import annotations
 
@@ -8,73 +8,130 @@ from pathlib import Path
 
 import pytest
 
+from shadowq_tools.production import host_checks
 from shadowq_tools.production.authority import Authority
 from shadowq_tools.production.files import write
+from shadowq_tools.production.package import packed_checks
 from shadowq_tools.production.rendering import TEMPLATES
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="hosts run Linux")
+KEYS = {"A": "a" * 40, "B": "b" * 40, "#": "# the key of the live cluster, made in January"}
 
 
-def refusal(folder: Path, command: str) -> str:
-    script = f'LC_ALL=C ETC=installed DATA=data HOST=q1; fail() {{ echo "$*"; exit; }}; source "$0"; {command}'
-    shell = ["bash", "-euo", "pipefail", "-c", script, str(TEMPLATES / "checks.sh")]
-    return subprocess.check_output(shell, cwd=folder, text=True) or "accepted"
+@pytest.fixture(autouse=True)
+def _host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    for authority, certificate in host_checks.AUTHORITIES.items():
+        Authority(Path("etc", authority), 1, renews=False).certify(Path("etc", certificate), "q1")
+
+
+@pytest.fixture
+def verdict(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch):
+    def check() -> str:
+        monkeypatch.setattr(sys, "argv", ["checks.pyz", "installed", "data"])
+        status, printed = host_checks.main(), capsys.readouterr().out
+        assert not any(key in printed for key in KEYS.values())
+        return {0: "accepted", 1: "refused: ", 3: "ask: "}[status] + printed
+
+    return check
 
 
 @pytest.mark.parametrize(
-    ("name", "old", "new", "is_rewritten", "expected"),
+    ("names", "old", "new", "expected"),
     [
-        ("secret", "a", "a\nb", False, "accepted"),
-        ("secret", "a\nb", "b\na", False, "accepted"),
-        ("secret", "b\na", "b", False, "accepted"),
-        ("secret", "\ufeffa \r\n", "\na\n", False, "accepted"),
-        ("secret", "a", "ab", True, "belongs with another"),
-        ("secret", "a#1", "a#2", True, "belongs with another"),
-        ("secret", "a", "b\na", True, "as the last line first"),
-        ("encryption", "a", "b\na", True, "as the last line first"),
-        ("encryption", "b\na", "b", False, "may still need"),
-        ("node-key", "# old\na", "b\na", False, "accepted"),
-        ("node-key", "# old\na", "# new\nb", True, "belongs with another"),
-        ("node-key", "a", "b\n# a", True, "belongs with another"),
-        ("node-key", "b\na", "b", False, "may still need"),
-        ("node-key", "b\na", "b", True, "accepted"),
+        ("secret encryption node-key", "A", "AB", "accepted"),
+        ("secret encryption node-key", "AB", "BA", "accepted"),
+        ("secret encryption node-key", "A", "B", "refused: its data belongs with another"),
+        ("secret encryption", "A", "BA", "as the last line first"),
+        ("node-key", "A", "BA", "accepted"),
+        ("secret", "BA", "B", "accepted"),
+        ("encryption node-key", "BA", "B", "ask: data may still need"),
+        ("encryption node-key", "#A", "#B", "belongs with another"),
+        ("encryption node-key", "A", "#A", "accepted"),
+        ("encryption", "#A", "#BA", "as the last line first"),
+        ("node-key", "#A", "A", "accepted"),
+        # Release 0.3 may have encrypted with the comment, and a secret's file has no comments.
+        ("encryption", "#A", "A", "ask: data may still need"),
+        ("secret", "A", "#A", "as the last line first"),
     ],
 )
-def test_a_rotation_skips_no_step(
-    tmp_path: Path, *, name: str, old: str, new: str, is_rewritten: bool, expected: str
-) -> None:
-    write(tmp_path / "installed" / name, old)
-    write(tmp_path / "etc" / name, new)
-    after_reload = f"answer=false; admin() {{ $answer; }}; sleep() {{ answer={str(is_rewritten).lower()}; }}"
-    assert expected in refusal(tmp_path, f"{after_reload}; check_rotation {name}")
+def test_a_rotation_skips_no_step(verdict, names: str, old: str, new: str, expected: str) -> None:
+    for name in names.split():
+        write(Path("installed", name), "\r\n".join(KEYS[key] + " " for key in old).encode("utf-16"))
+        write(Path("etc", name), "".join(KEYS[key] + "\n" for key in new))
+        assert expected in verdict()
+        Path("installed", name).unlink()
+
+
+@pytest.mark.parametrize("name", ["secret", "encryption", "node-key", "ca.crt", "node.toml"])
+def test_an_installed_file_that_cannot_be_read_is_named_and_kept(verdict, name: str) -> None:
+    write(Path("installed", name), "damaged")
+    assert verdict().startswith("refused: ")
+    assert f"installed/{name}" in verdict()
 
 
 @pytest.mark.parametrize("place", ["etc", "installed"])
-def test_a_file_that_a_setting_names_must_exist(tmp_path: Path, place: str) -> None:
-    write(tmp_path / "etc/manager.toml", 'tls-cert = "installed/my own.crt"\n')
-    write(tmp_path / "etc/node.toml", 'data = "/elsewhere"\n')
-    assert "my own.crt: add that file to hosts/q1/etc" in refusal(tmp_path, "check_named_files")
-    write(tmp_path / place / "my own.crt", "")
-    assert refusal(tmp_path, "check_named_files") == "accepted"
-
-
-@pytest.mark.parametrize(("ca", "certificate"), [("ca.crt", "host.crt"), ("etcd-ca.crt", "etcd.crt")])
-def test_a_host_takes_only_certificates_that_it_trusts(tmp_path: Path, ca: str, certificate: str) -> None:
-    def verdict() -> str:
-        return refusal(tmp_path, "SECRETS=; check_identity")
-
-    write(tmp_path / "installed/secret", "a")
-    Authority(tmp_path / "etc" / ca, 1, renews=False).certify(tmp_path / "etc" / certificate, "q1")
+def test_a_file_that_a_setting_names_must_exist(verdict, place: str) -> None:
+    write(Path("etc/manager.toml"), 'tls-cert = "installed/my \\"own\\".crt"\n')
+    write(Path("etc/node.toml"), 'data = "/elsewhere"\n')
+    assert 'my "own".crt: add that file' in verdict()
+    write(Path(place, 'my "own".crt'), "")
     assert verdict() == "accepted"
-    installed = tmp_path / "installed" / ca
+
+
+@pytest.mark.parametrize(("ca", "certificate"), host_checks.AUTHORITIES.items())
+def test_a_host_takes_only_certificates_that_it_trusts(verdict, ca: str, certificate: str) -> None:
+    installed = Path("installed", ca)
     Authority(installed, 1, renews=False)
     assert f"installed/{ca} does not trust the new {certificate}" in verdict()
-    write(installed, installed.read_bytes() + (tmp_path / "etc" / ca).read_bytes())
+    write(installed, installed.read_bytes() + Path("etc", ca).read_bytes())
     assert verdict() == "accepted"
 
 
-@pytest.mark.parametrize(("retention", "expected"), [("1h", "accepted"), ("5h", "lose: auto-compaction-retention")])
-def test_a_setting_of_the_former_guide_is_no_local_edit(tmp_path: Path, retention: str, expected: str) -> None:
-    write(tmp_path / "etc/etcd.yaml", (TEMPLATES / "etcd.yaml").read_text())
-    write(tmp_path / "installed/etcd.yaml", f"election-timeout: 2000\nauto-compaction-retention: {retention}\n")
-    assert expected in refusal(tmp_path, "LISTS=^join APPLIED=none; check_local_edits")
+def test_an_expired_certificate_is_refused(verdict) -> None:
+    Authority(Path("etc/ca.crt"), 0, renews=True).certify(Path("etc/host.crt"), "q1")
+    assert "run shadowq init --renew" in verdict()
+
+
+@pytest.mark.parametrize(
+    ("name", "installed", "expected"),
+    [
+        ("etcd.yaml", "election-timeout: 2000\nauto-compaction-retention: 1h\ninitial-cluster: other", "accepted"),
+        ("etcd.yaml", "auto-compaction-retention: 5h", "lose: auto-compaction-retention."),
+        ("manager.toml", "# Mine.\nlease-ttl-s=9  # As before.\netcd = 'other'", "accepted"),
+        ("manager.toml", "heal-after-s = 1", "accepted"),
+        ("manager.toml", "  lease-ttl-s = 8\n'heal-after-s' = 2", "lose: lease-ttl-s heal-after-s."),
+        ("node.toml", "region='rome'", "has data of the region rome"),
+    ],
+)
+def test_only_an_edit_that_would_be_lost_is_refused(verdict, name: str, installed: str, expected: str) -> None:
+    write(Path("etc/etcd.yaml"), (TEMPLATES / "etcd.yaml").read_text())
+    write(Path("etc/manager.toml"), "lease-ttl-s = 9")
+    write(Path("etc/node.toml"), 'region = "paris"')
+    write(Path("installed/applied/manager.toml"), "heal-after-s = 1")
+    write(Path("installed", name), installed)
+    assert expected in verdict()
+
+
+@pytest.mark.parametrize(
+    ("key", "place", "expected"),
+    [(KEYS["A"] + "\r\n", "/a", "accepted"), (KEYS["B"], "/b", "accepted"), (KEYS["B"], "/a", "put that key back")],
+)
+def test_the_key_of_the_backups_changes_only_with_their_place(verdict, key: str, place: str, expected: str) -> None:
+    for folder, values in (("installed-backups", (KEYS["A"], "/a")), ("backups", (key, place))):
+        write(Path(folder, "backup.key"), values[0])
+        write(Path(folder, "place"), values[1])
+    assert expected in verdict()
+
+
+@pytest.mark.medium
+@pytest.mark.skipif(sys.platform != "linux", reason="hosts run Linux")
+@pytest.mark.parametrize(("is_rewritten", "expected"), [("true", ""), ("false", "data may still need a key")])
+def test_the_installer_asks_the_cluster_before_a_key_goes(is_rewritten: str, expected: str) -> None:
+    write(Path("checks.pyz"), packed_checks())
+    write(Path("installed/node-key"), "{B}\n{A}".format_map(KEYS))
+    write(Path("etc/node-key"), KEYS["B"])
+    write(Path("data/node/log"), "")
+    stand_ins = 'step() { :; }; fail() { echo "$*"; exit; }; answer=false; admin() { $answer; }; sleep() { answer=$2; }'
+    script = f'ETC=installed DATA=data; {stand_ins.replace("$2", is_rewritten)}; source "$0"; check_files "$1"'
+    shell = ["bash", "-euo", "pipefail", "-c", script, TEMPLATES / "checks.sh", sys.prefix]
+    assert subprocess.check_output(shell, text=True).partition(" that")[0] == expected

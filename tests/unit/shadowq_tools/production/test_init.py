@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 import socket
 import subprocess
@@ -11,9 +12,12 @@ from pathlib import Path
 
 import pytest
 import yaml
+from cryptography import x509
 
+from shadowq.protocol.errors import ConfigError
 from shadowq_tools import cli
 from shadowq_tools.cli.context_file import load_contexts
+from shadowq_tools.production.colleagues import Handover
 
 HOSTS = ["a=q1.test", "b=q2.test", "c=10.0.0.3"]
 LIVE = Path("shadowq-live")
@@ -62,7 +66,7 @@ def wheel(version: str) -> str:
 def test_later_runs_change_only_what_they_are_asked_to() -> None:
     init(*HOSTS, "--package", wheel("1"), "--extras=s3", "--alerts=http://pager.test", "--days=30")
     assert init() == set()
-    assert init("--renew") == {"host.crt", "etcd.crt", "me.crt", "prometheus.crt"}
+    assert init("--renew") == {"host.crt", "console.crt", "etcd.crt", "me.crt", "prometheus.crt"}
     changed = init("d=q4.test", "e=q5.test", *HOSTS)
     assert {Path(name).suffix for name in changed} == {".toml", ".yaml", ".yml", ".env", ".json"}
     assert {place.parent.name for place in LIVE.glob("hosts/*/monitoring")} == {"q1.test", "q2.test"}
@@ -133,7 +137,12 @@ def test_the_operators_text_stays_text() -> None:
         ("c=10.0.0.1", "are both 10.0.0.1"),
         ("c=q3.invalid", "does not resolve"),
         ("q3.test=c", "is not a region"),
-        *((f"c={host}", "not a DNS name") for host in ("root@q3", "$(id)", "..", "-v", "::1", "10.0.3")),
+        *((f"c={host}", "not a DNS name") for host in ("q3:22", "$(id)", "..", "-v", "::1", "10.0.3")),
+        *((f"c={user}@q3.test", "not a user's name") for user in ("-oX=y", "$(id)", "a;b")),
+        *((f"c=q3.test --backups {place}", "neither s3://") for place in ("here", "/a%n", "s3://", "https://b")),
+        ("c=q3.test --processes 9", "1 to 8"),
+        ("c=q3.test --s3-credentials x", "requires --backups s3://"),
+        ("c=q3.test --backups s3://b --s3-credentials missing", "No such file"),
         ("c=q3.test --alerts pager", "webhook's URL"),
         ("c=q3.test --days 99999999", "1 to 7300"),
         ("c=q3.test --package .", "neither a clone"),
@@ -152,9 +161,9 @@ def test_a_wrong_directory_or_a_partial_list_is_refused(capsys: pytest.CaptureFi
     assert "has other files" in refusal(capsys, *HOSTS, folder=".")
 
 
-@pytest.mark.parametrize("name", ["secret", "encryption", "node-key", "ca.key", "etcd-ca.crt"])
+@pytest.mark.parametrize("name", ["secret", "encryption", "node-key", "ca.key", "etcd-ca.crt", "backup.key"])
 def test_a_lost_secret_is_not_replaced(name: str, capsys: pytest.CaptureFixture[str]) -> None:
-    init(*HOSTS)
+    init(*HOSTS, "--backups=/mnt/backups")
     (LIVE / name).write_text("")
     assert "restore it" in refusal(capsys, "--renew")
     (LIVE / name).unlink()
@@ -184,3 +193,116 @@ def test_a_secret_that_a_service_would_refuse_reaches_no_host(name: str, capsys:
     init(*HOSTS)
     (LIVE / name).write_text("short\n" + (LIVE / name).read_text())
     assert str(LIVE / name) in refusal(capsys)
+
+
+def settings(name: str = "manager") -> dict[str, object]:
+    return tomllib.loads((FIRST / f"etc/{name}.toml").read_text())
+
+
+def variable(file: Path, name: str) -> str:
+    return subprocess.check_output(["bash", "-c", f'source "$0"; printf %s "${name}"', file], text=True)
+
+
+def as_of_release_0_4() -> None:
+    cluster = json.loads((LIVE / "cluster.json").read_text())
+    (LIVE / "cluster.json").write_text(json.dumps({key: cluster[key] for key in ("hosts", "wheel", "extras", "days")}))
+
+
+def test_users_are_remembered_and_the_hosts_of_an_old_directory_keep_root() -> None:
+    init("a=Ann@example.org@Q1.test", *HOSTS[1:])
+    init(*HOSTS)
+    assert variable(LIVE / "cluster.env", "LOGINS") == "Ann@example.org@q1.test q2.test 10.0.0.3"
+    as_of_release_0_4()
+    init("a=q4.test", "b=admin@q2.test", HOSTS[2])
+    assert variable(LIVE / "cluster.env", "LOGINS") == "q4.test admin@q2.test root@10.0.0.3"
+
+
+@pytest.mark.parametrize("make_old", [as_of_release_0_4, (LIVE / "cluster.json").unlink], ids=["0.4", "by hand"])
+def test_only_a_new_cluster_opens_ports_unasked(make_old) -> None:
+    def listeners() -> set[str]:
+        return settings().keys() & {"console-listen", "grpc-listen"}
+
+    init(*HOSTS)
+    assert listeners() == {"console-listen", "grpc-listen"}
+    make_old()
+    init(*HOSTS)
+    assert listeners() == set()
+    init("--grpc")
+    init()
+    assert listeners() == {"grpc-listen"}
+    (LIVE / "manager.toml").write_text('grpc-listen = "0.0.0.0:1234"')
+    init()
+    assert "q1.test:1234 q2.test:1234" in variable(LIVE / "cluster.env", "PLACES")
+
+
+def test_browsers_get_a_certificate_that_safari_accepts() -> None:
+    init(*HOSTS, "--days=3000")
+    host, console = (x509.load_pem_x509_certificate((FIRST / f"etc/{n}.crt").read_bytes()) for n in ("host", "console"))
+    assert [(one.not_valid_after_utc - one.not_valid_before_utc).days for one in (host, console)] == [3000, 824]
+
+
+def test_further_processes_change_no_running_one_and_share_only_what_they_can(capsys) -> None:
+    LIVE.mkdir()
+    (LIVE / "manager.toml").write_text('health-listen = "0.0.0.0:9425"')
+    init(*HOSTS)
+    assert init("--processes=2") == {"cluster.json", "cluster.env", "host.env", "prometheus.yml", "contexts.json"}
+    assert dict(settings().items() - settings("manager@2").items()).keys() == {
+        *("name", "link-listen", "advertise-link", "console-listen", "health-listen")
+    }
+    assert dict(settings("node@2").items() - settings("node").items()) == {
+        "node": "node-a.2",
+        "data": "/var/lib/shadowq/node@2",
+        "listen": "0.0.0.0:9532",
+        "advertise": "q1.test:9532",
+    }
+    assert "/node@%i.toml --data /var/lib/shadowq/node@%i\n" in (FIRST / "shadowq-node@.service").read_text()
+    (LIVE / "b.node.toml").write_text('store = "postgresql://me@db.test/queues"')
+    assert "cannot share the database" in refusal(capsys)
+    init("--processes=1")
+    assert not list(LIVE.glob("hosts/*/etc/*@*"))
+
+
+def test_backups_are_turned_on_and_off_and_keep_their_key(capsys) -> None:
+    init(*HOSTS, "--package", wheel("0.5.0"))
+    Path("mine").write_text("[default]\r\n", encoding="utf-16")
+    init("--backups=s3://bucket/live", "--s3-credentials=mine")
+    assert (FIRST / "backups/s3-credentials").read_text() == "[default]\n"
+    assert (variable(FIRST / "host.env", "EXTRAS"), settings()["backup-age-max-s"]) == ("s3", 3600)
+    assert len({file.read_text() for file in LIVE.glob("hosts/*/*.timer")}) == 3
+    assert "add --no-backups" in refusal(capsys, "--package", wheel("0.4.0"))
+    assert "backup.key" not in init("--no-backups") | init("--backups=/mnt/backups") | init("--no-backups")
+    assert "backup-age-max-s" not in settings()
+
+
+def test_a_colleagues_certificate_serves_no_port_and_replaces_no_file() -> None:
+    init(*HOSTS)
+    for folder, ca, message in ((LIVE, LIVE / "ca.crt", "is not empty"), ("ann", FIRST / "etc/ca.crt", "the CA's key")):
+        with pytest.raises(ConfigError, match=message):
+            Handover(Path(folder), str(ca))
+    Handover(Path("ann"), str(LIVE / "ca.crt")).write("q1.test", "token", "q1.test:9424")
+    for purpose, is_valid in (("sslclient", True), ("sslserver", False)):
+        verify = f"openssl verify -x509_strict -purpose {purpose} -CAfile ca.crt me.crt"
+        assert (subprocess.call(verify.split(), cwd="ann") == 0) == is_valid
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("ssh", "message"),
+    [
+        ("echo 'use the account admin'; exit 142", 'logging in failed: it answers "use the account admin". Make ssh'),
+        ("exit 255", "logging in failed: Make ssh admin@q1.test work"),
+        ("echo Welcome", "logging in failed: the login scripts of admin@q1.test print text"),
+        ("case $* in *sudo*) echo sudo: not found; exit 127; esac", "becoming root failed: sudo: not found. Allow"),
+        ("case $* in *date*) echo 1000; esac", "the check failed: its clock differs"),
+        ("case $* in *date*) date +%s;; *tar*) exit 2; esac", "copying the files failed: "),
+        ("case $* in *date*) date +%s;; *tar*) cat >/dev/null;; *check*) exit 255; esac", "the step check failed: "),
+    ],
+)
+def test_a_failure_of_ssh_names_the_host_and_the_step(ssh: str, message: str) -> None:
+    init("a=admin@q1.test", *HOSTS[1:])
+    Path("ssh").write_text(f"#!/bin/sh\n{ssh}\n")
+    Path("ssh").chmod(0o700)
+    command = ["bash", "-c", "PATH=$PWD:$PATH shadowq-live/deploy.sh"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False, start_new_session=True)
+    assert done.returncode == 1
+    assert done.stderr.splitlines()[-1].startswith(f"q1.test: {message}")
