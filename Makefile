@@ -248,6 +248,10 @@ bench-fleet: $(BENCH_READY) ## many queues and waiting consumers, against 0.4.0,
 	@$(INSTALL) ip
 	$(BENCH_BIN)/python -m benchmarks.fleet $(ARGS)
 
+bench-scale: $(BENCH_READY) ## what twice the managers and nodes carry under CPU quotas; needs root (ARGS=--help)
+	@$(INSTALL) ip
+	$(BENCH_BIN)/python -m benchmarks.fleet.scale $(ARGS)
+
 bench-overload: $(BENCH_READY) ## check the promises for overload in eight mixes; needs root (ARGS=--help)
 	@$(INSTALL) ip
 	$(BENCH_BIN)/python -m benchmarks.overload $(ARGS)

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import random
 import subprocess
+import tomllib
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
@@ -69,16 +71,26 @@ def _in_regions(queues: Mapping[str, str], work: Callable[[str, list[str]], Awai
 
 
 class ShadowQ:
-    """Runs the packages of ``tree`` with the files that its own ``shadowq init`` writes. Only their paths change."""
+    """Runs the packages of ``tree`` with the files that its own ``shadowq init`` writes. Only their paths change.
+
+    With ``per_region`` above 1, a region has so many managers on one client port, and as many nodes.
+    """
 
     client = "sqs"
 
-    def __init__(self, processes: Processes, name: str = "ShadowQ", tree: Path = REPOSITORY) -> None:
+    def __init__(
+        self, processes: Processes, name: str = "ShadowQ", tree: Path = REPOSITORY, per_region: int = 1
+    ) -> None:
         self.name = name
+        self.pids: dict[str, int] = {}
+        """Has each manager and node that was started, by its name in the cluster."""
+        self._per_region = per_region
         self._processes = processes
         self._shadowq = [*python_of(tree), "-m", "distribution_manager"]
         self._folder = folder = processes.folder / "cluster"
         init = [*self._shadowq, "init", str(folder), *(f"{region}={ADDRESS[region]}" for region in REGIONS)]
+        if per_region > 1:
+            init += ["--processes", str(per_region)]
         own_contexts = os.environ | {"XDG_CONFIG_HOME": str(processes.folder)}
         done = subprocess.run(init, env=own_contexts, capture_output=True, text=True, check=False)
         if done.returncode:
@@ -91,16 +103,19 @@ class ShadowQ:
     def start(self, region: str) -> None:
         host = self._folder / "hosts" / ADDRESS[region]
         etc = host / "etc"
-        for file in (etc / "etcd.yaml", etc / "manager.toml", etc / "node.toml"):
+        units = [*etc.glob("manager*.toml"), *etc.glob("node*.toml")]
+        for file in (etc / "etcd.yaml", *units):
             text = file.read_text().replace("/etc/shadowq", str(etc)).replace("/var/lib/shadowq", str(host))
             # install.sh also changes this for the first start.
             file.write_text(text.replace("initial-cluster-state: existing", "initial-cluster-state: new"))
         self._processes.start(region, "etcd", [find_etcd(), "--config-file", etc / "etcd.yaml"])
-        for kind in ("manager", "node"):
-            self._processes.start(region, kind, [*self._shadowq, kind, "--config", etc / f"{kind}.toml"])
+        for file in units:
+            kind, settings = file.stem.partition("@")[0], tomllib.loads(file.read_text())
+            self._processes.start(region, file.stem, [*self._shadowq, kind, "--config", file])
+            self.pids[settings["name" if kind == "manager" else "node"]] = self._processes.pid(region, file.stem)
 
     def require_whole(self) -> None:
-        require_servers(self._admins)
+        require_servers(self._admins, self._per_region)
 
     def create(self, queues: Mapping[str, str]) -> None:
         async def create(client: SqsClient, name: str) -> None:
@@ -108,6 +123,8 @@ class ShadowQ:
             await client.receive(await client.create_queue(name, **fifo))
 
         async def create_in(region: str, names: list[str]) -> None:
+            # Queues that are created at once get the same nodes, so their order must not be that of their load.
+            random.Random(region).shuffle(names)
             async with SqsClient(f"https://{ADDRESS[region]}:{SQS_PORT}", CREATES_AT_ONCE, self.credentials) as client:
                 await _each(names, partial(create, client))
 
@@ -117,11 +134,14 @@ class ShadowQ:
         _in_regions(queues, create_in)
 
     def leaders(self) -> Counter[str]:
-        queues = self._admins[REGIONS[0]].get("/admin/status", {"all": 1})["queues"]
+        queues = self.queues()
         for queue in queues:
             if sum(replica["state"] == "up" for replica in queue["replicas"]) < len(REGIONS):
                 raise NotYet(f"{queue['name']} has the replicas {queue['replicas']}")
         return Counter(queue["owner"].removeprefix("manager-") for queue in queues)
+
+    def queues(self) -> Any:
+        return self._admins[REGIONS[0]].get("/admin/status", {"all": 1})["queues"]
 
 
 def release(processes: Processes, version: str, *, uncut: bool = False) -> ShadowQ:

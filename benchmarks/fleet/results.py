@@ -48,6 +48,11 @@ class Row(msgspec.Struct):
         return sum(self.failed.values()) + self.missing
 
     @property
+    def remarks(self) -> str:
+        figures = [f"{name}: {value:g}" for name, value in self.figures.items()]
+        return "; ".join(figures + [f"{count} x {reason}" for reason, count in self.reasons.items()])
+
+    @property
     def is_within_limit(self) -> bool:
         return not self.faults and (self.delivery_p99_s or 0) <= P99_S_MAX
 
@@ -82,8 +87,6 @@ class Series(msgspec.Struct):
         times = (row.send_p50_s, row.send_longest_s, row.delivery_p50_s, row.delivery_p99_s)
         failed = ", ".join(f"{count} {kind}" for kind, count in row.failed.items()) or 0
         others = (_number(row.cores.get(role), 2) for role in ("etcd", "generator", "network"))
-        remarks = [f"{name}: {value:g}" for name, value in row.figures.items()]
-        remarks += [f"{count} x {reason}" for reason, count in row.reasons.items()]
         name = f"{self.name}, {row.phase}" if row.phase else self.name
         costs = _number(row.cores["servers"], 2), _number(self.message_ms(row), 1)
         return [
@@ -94,7 +97,7 @@ class Series(msgspec.Struct):
             failed,
             row.missing,
             *others,
-            "; ".join(remarks),
+            row.remarks,
         ]
 
 

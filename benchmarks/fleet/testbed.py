@@ -90,7 +90,9 @@ def _generate(processes: Processes, cluster: Cluster, case: Case, sink: Connecti
     cluster.credentials.client_tls.set_ecdh_curve(KEY_EXCHANGE)
     pids = {"servers": processes.pids(), "generator": [os.getpid()], "network": [processes.network.carrier_pid]}
     if isinstance(cluster, ShadowQ):
-        pids |= {kind: [processes.pid(region, kind) for region in REGIONS] for kind in ("manager", "node", "etcd")}
+        pids["etcd"] = [processes.pid(region, "etcd") for region in REGIONS]
+        for name, pid in cluster.pids.items():
+            pids.setdefault(name.partition("-")[0], []).append(pid)
         pids["servers"] = [pid for pid in pids["servers"] if pid not in pids["etcd"]]
 
     async def run() -> None:

@@ -92,12 +92,12 @@ def addresses(port: int) -> list[str]:
     return [f"{ADDRESS[region]}:{port}" for region in REGIONS]
 
 
-def require_servers(admins: Mapping[str, AdminClient]) -> None:
+def require_servers(admins: Mapping[str, AdminClient], per_region: int = 1) -> None:
     """Returns only if each region's manager is ready, and reaches all of ShadowQ's managers and nodes."""
     for region, admin in admins.items():
         seen = admin.get("/admin/status", {"queue": "none"})
         up = [one["name"] for one in seen["managers"] + seen["nodes"] if one["state"] == "up"]
-        if len(up) < 2 * len(REGIONS):
+        if len(up) < 2 * per_region * len(REGIONS):
             raise NotYet(f"manager-{region} reaches only {up}")
         admin.get_bytes("/readyz")
 

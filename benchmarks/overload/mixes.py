@@ -10,11 +10,11 @@ from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
+from benchmarks.harness.cgroups import slow_cpu, slow_disk
 from benchmarks.harness.network import DARK, REGIONS
 from benchmarks.harness.network_cluster import LAG_ENTRIES_MAX, ShadowQ
 from benchmarks.overload import contract
 from benchmarks.overload.calls import RAMP_SHARE, Load, goodput_per_s, longest_gap_s
-from benchmarks.overload.cgroups import slow_cpu, slow_disk
 from benchmarks.overload.testbed import HOME, LOUD_QUEUE, Measurement, Testbed
 from shadowq.client.admin import ClusterError
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from benchmarks.fleet import generator
+from benchmarks.fleet import generator, scale
 from benchmarks.fleet.results import Row, Series
 from benchmarks.fleet.workload import Workload
 from benchmarks.harness.network import REGIONS
@@ -43,6 +43,20 @@ def test_the_highest_rate_ends_at_the_first_miss(bad: Row) -> None:
 def test_the_cost_of_a_message_leaves_out_waiting() -> None:
     series = Series("", "", rows=[row(0, cores=0.5), row(100, cores=0.75)])
     assert [series.message_ms(one) for one in series.rows] == [None, 2.5]
+
+
+@pytest.mark.parametrize("limit", [0, 12, 49, 50, 190, 700])
+def test_the_search_ends_close_to_the_limit(limit: int) -> None:
+    carried = missed = 0
+    while rate := scale.next_rate(50, carried, missed):
+        carried, missed = (rate, missed) if rate <= limit else (carried, rate)
+    assert carried <= limit < missed
+    assert not carried or missed <= max(carried * scale.RESOLUTION, carried + 1)
+
+
+def test_a_process_with_few_of_its_regions_sends_is_underused() -> None:
+    percents = Counter({"node-a": 80, "node-a.2": 20, "node-b": 60, "node-b.2": 40, "manager-a": 10})
+    assert scale.underused(list(percents), percents) == ["node-a.2"]
 
 
 async def test_a_send_is_delivered_or_failed_or_missing(monkeypatch: pytest.MonkeyPatch) -> None:
