@@ -25,7 +25,15 @@ from shadowq_tools.backup.restore_plan import Wish
 from shadowq_tools.backup.scheduled import Round
 from shadowq_tools.backup.targets import DirectoryTarget
 from shadowq_tools.backup.work import Work
-from shadowq_tools.cli.arguments import ATTENTION, add_local_command, is_age, positive_number, print_result, time_ms
+from shadowq_tools.cli.arguments import (
+    ATTENTION,
+    add_local_command,
+    is_age,
+    positive_number,
+    print_result,
+    time_ms,
+    whole_number,
+)
 from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
 from shadowq_tools.cli.progress import ProgressBar
 from shadowq_tools.local_cluster.status import table
@@ -69,14 +77,12 @@ def add_commands(commands: Any) -> None:
 def _add_round(command: argparse.ArgumentParser) -> None:
     command.epilog = f"Exit status: 0 if all is well or nothing is due; {ATTENTION} for warnings; 1 for errors."
     _add_place(command)
-    for flag, default, text in (
-        ("--every-s", 900, "seconds between backups"),
-        ("--keep-last", 96, "keep the N newest backups"),
-        ("--keep-daily", 14, "also keep one backup per day for N days, and N snapshots of etcd"),
+    for flag, kind, default, text in (
+        ("--every-s", whole_number, 900, "seconds between backups; 0: one is always due"),
+        ("--keep-last", positive_number, 96, "keep the N newest backups"),
+        ("--keep-daily", positive_number, 14, "also keep one backup per day for N days, and N snapshots of etcd"),
     ):
-        command.add_argument(
-            flag, type=positive_number, default=default, metavar="N", help=f"{text} (default: {default})"
-        )
+        command.add_argument(flag, type=kind, default=default, metavar="N", help=f"{text} (default: {default})")
     command.add_argument("--etcd", default="", metavar="URL,...", help="save a daily snapshot of etcd, with etcdctl")
     add_manager_options(command)
 

@@ -42,7 +42,7 @@ def upkeep_warnings(look: Look) -> Iterator[str]:
         yield f"warning: {_last(states)}: schedule backups with shadowq init --backups PLACE, or see docs/backup.md"
     versions = {one for checkup in look.checkups.values() for one in checkup.get("etcd_versions", {}).values()}
     if faulty := [f"etcd {one} {', and '.join(faults)}" for one in sorted(versions) if (faults := _faults(one))]:
-        yield f"warning: {'; '.join(faulty)}: upgrade one member at a time to the latest etcd 3.5 (at least 3.5.13)"
+        yield f"warning: {'; '.join(faulty)}: upgrade one member at a time to 3.5.13 or later, as Debian 13 has"
 
 
 def _states(look: Look) -> list[BackupState]:

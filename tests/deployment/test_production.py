@@ -55,7 +55,7 @@ while not os.path.lexists("/etc/systemd/system/etcd.service"):
 time.sleep(5)
 """
 """Until some time after install.sh has masked etcd, which is its last step before it calls apt-get."""
-S3 = "http://pager.example.org:5000"
+S3 = "http://10.0.0.1:5000"
 CREDENTIALS = blocks_of("init.md")["Backups"][0].replace("https://s3.example.org", S3).replace("...", "test")
 WORKER = """
 import json, os, shadowq

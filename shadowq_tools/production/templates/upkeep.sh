@@ -58,7 +58,7 @@ back_up() {
   local output status=0 needs_attention=3
   step "the backup" "correct the error above"
   [ -n "$BACKUPS" ] || return 0
-  output=$(/usr/local/sbin/shadowq-backups run --every-s 1 2>&1) || status=$?
+  output=$(/usr/local/sbin/shadowq-backups run --every-s 0 2>&1) || status=$?
   [ $status != $needs_attention ] || say "warning: ${output//$'\n'/; } (./backups.sh runs these commands)"
   [ $status = 0 ] || [ $status = $needs_attention ] ||
     fail "${output//$'\n'/; }. The cluster runs, but correct --backups or --s3-credentials, and deploy again"
