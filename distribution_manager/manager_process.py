@@ -229,6 +229,8 @@ class Manager:
         while self.health.not_ready():  # noqa: ASYNC110 - it follows from many things
             await asyncio.sleep(RELEASE_POLL_SECONDS)
         self._client_listener.start(BACKLOG)
+        if self.config.grpc_listen is not None:
+            await self._grpc.start(self.config.grpc_listen)
 
     async def stop(self) -> None:
         """Hands its shards to other managers, ends the clients' requests, and leaves the registry."""
@@ -408,7 +410,7 @@ class Manager:
         self._stream_servers: list[GrpcServer | WebSocketServer] = []
         if config.grpc_listen is not None:
             load = LoadMeter(self.metrics.request_totals, lambda: self.driver.open_requests)
-            grpc = GrpcServer(
+            grpc = self._grpc = GrpcServer(
                 gate,
                 self.clients.bounds.connections_max,
                 self.health.starts_or_stops,
@@ -420,7 +422,9 @@ class Manager:
             if (cert := config.tls_cert) and (key := config.tls_key):
                 self.files.add("tls-cert", partial(grpc.load_certificate, cert, key), cert, key)
             with _named(config.grpc_listen):
-                await grpc.start(config.grpc_listen)
+                grpc.check_port(config.grpc_listen)
+                if not config.share_port:
+                    await grpc.start(config.grpc_listen)
             self._stream_servers.append(grpc)
             self.metrics.add_gauge("shadowq_workers", "Connected workers", lambda: len(grpc.tasks.workers))
         if config.websocket_listen is not None:

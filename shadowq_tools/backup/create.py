@@ -45,11 +45,12 @@ def read_catalog(admin: AdminClient, *, survivors: bool = False) -> Catalog:
 
 
 def create(
-    admin: AdminClient, repository: Repository, work: Work, *, full: bool, survivors: bool = False
+    admin: AdminClient, repository: Repository, work: Work, *, full: bool, survivors: bool = False, is_new: bool = False
 ) -> tuple[Manifest, int]:
     """The new backup, and how many bytes were written. ``full``: trust nothing that the repository has.
 
     ``survivors``: take what the reachable replicas have committed, without etcd and without a quorum.
+    ``is_new``: the cluster has no record of any backup, as after the loss of etcd. So it may have lost its keys, too.
     """
     if survivors:
         admin = admin.without(admin.silent())  # or each request would wait for the lost managers
@@ -60,7 +61,7 @@ def create(
             writer.stored.clear()
         try:
             former = repository.manifest(newest) if newest and not full else None
-            if former is not None and (lost := _lost(former, catalog)):
+            if former is not None and (lost := _lost(former, catalog, is_new=is_new)):
                 raise RestoreFirstError(
                     f"the cluster lacks {lost}: restore first, or give this cluster another repository. If they are "
                     "not needed, run shadowq backup create --full once"
@@ -88,13 +89,15 @@ def report(admin: AdminClient, news: BackupRecord) -> None:
         admin.call(routes.REPORT_BACKUP({}, news))
 
 
-def _lost(former: Manifest, catalog: Catalog) -> str:
+def _lost(former: Manifest, catalog: Catalog, *, is_new: bool) -> str:
     """What must be restored before the next backup, or ""."""
     if lost := _lost_queues(former, catalog):
         return f"{len(lost):,} of the queues of backup {former.number}, such as {min(lost)}"
-    is_empty = not (catalog.queues or catalog.access.keys or catalog.access.operators)
-    had_access = former.access.keys or former.access.operators
-    return f"the access keys and operators of backup {former.number}" if is_empty and had_access else ""
+    had, has = (
+        {key.access_key_id for key in access.keys} if former.access.keys else access.operators.keys()
+        for access in (former.access, catalog.access)
+    )
+    return f"the access keys and operators of backup {former.number}" if is_new and had and had.isdisjoint(has) else ""
 
 
 def _lost_queues(former: Manifest, catalog: Catalog) -> set[str]:

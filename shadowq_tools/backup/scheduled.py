@@ -1,7 +1,7 @@
 """One round of scheduled backups. Any number of hosts may start one at any time.
 
 Model: the repository says what is due, and its lock keeps the hosts apart. The cluster is told how the round went.
-Invariant: only a round that has just made a backup without warnings removes anything, or makes a full backup.
+Invariant: only a round that has just made a backup without warnings removes backups, or makes a full one.
 """
 
 from __future__ import annotations
@@ -98,19 +98,19 @@ class Round:
         if _is_within(newest_ms, self.every_ms) and not is_new:
             self._give_way(f"nothing to do: the newest backup is of {utc_text(newest_ms)}")
             return
-        self._create(repository)
+        self._create(repository, is_new=is_new)
         if record and record.get("place") == _place(repository) and record.get("written_ms", 0) > newest_ms:
             self.errors.append(
                 f"{repository.target} lacks the scheduled backup of {utc_text(record['written_ms'])}, so the hosts "
                 "do not see the same storage: mount one shared directory on all of them, or use a bucket"
             )
-        for step in () if self.warnings else (self._prune, self._save_etcd, self._check):
+        for step in (self._save_etcd,) if self.warnings else (self._prune, self._save_etcd, self._check):
             with self._step():
                 step(repository)
         self.warnings += filter(None, [_last_check(repository).damage])
 
-    def _create(self, repository: Repository, *, full: bool = False) -> None:
-        manifest, _ = create(self.admin, repository, self.work, full=full)
+    def _create(self, repository: Repository, *, full: bool = False, is_new: bool = False) -> None:
+        manifest, _ = create(self.admin, repository, self.work, full=full, is_new=is_new)
         self.notes.append(f"made {'full ' * full}backup {manifest.number} of {utc_text(manifest.unix_ms)}")
         self.warnings += [*manifest.warnings, *lost_messages(self.admin)]
         written: BackupRecord = {"place": _place(repository), "written_ms": manifest.unix_ms}

@@ -11,15 +11,17 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from shadowq.protocol.errors import ConfigError
-from shadowq.text.text_files import TextFileError, read_key_bytes, suggestion
+from shadowq.text.text_files import TextFileError, suggestion
 from shadowq_tools.cli.arguments import positive_number, print_result
 from shadowq_tools.cli.context_file import Context, load_contexts, save_contexts
+from shadowq_tools.production.backups import CREDENTIALS, read_credentials
 from shadowq_tools.production.cluster import Cluster, read_cluster
 from shadowq_tools.production.directory import write_cluster
 from shadowq_tools.production.hosts import check_dns, check_hosts, parse_hosts
 from shadowq_tools.production.package import Package, load_package
+from shadowq_tools.production.rendering import host_settings
 
-REMEMBERED: Final = ("days", "processes", "console", "grpc", "backups")
+REMEMBERED: Final = ("days", "processes", "console", "grpc")
 """Options that go into cluster.json as they are."""
 
 
@@ -60,7 +62,10 @@ def run_init(options: argparse.Namespace) -> int:
     try:
         _check_options(options, folder)
         cluster, package = _plan(options, folder)
-        credentials = read_key_bytes(options.s3_credentials) if options.s3_credentials else None
+        kept = folder / CREDENTIALS
+        credentials = (
+            read_credentials(options.s3_credentials or kept) if options.s3_credentials or kept.exists() else ""
+        )
         expiry = write_cluster(
             folder, cluster, package, alerts=options.alerts, renew=options.renew, credentials=credentials
         ).date()
@@ -92,9 +97,7 @@ def _check_options(options: argparse.Namespace, folder: Path) -> None:
 def _plan(options: argparse.Namespace, folder: Path) -> tuple[Cluster, Package | None]:
     before = read_cluster(folder)
     hosts, named = parse_hosts(options.hosts) if options.hosts else (before.hosts, {})
-    users = {
-        host: named.get(host, before.user(host) if host in before.hosts.values() else "") for host in hosts.values()
-    }
+    users = {host: named.get(host, before.user(host, region)) for region, host in hosts.items()}
     check_hosts(hosts, users, before.hosts)
     if options.hosts and not options.no_dns_check:
         check_dns(hosts.values())
@@ -106,8 +109,13 @@ def _plan(options: argparse.Namespace, folder: Path) -> tuple[Cluster, Package |
         if extra not in package.extras:
             raise ConfigError(f"--extras: {extra!r} is unknown: {suggestion(extra, package.extras)}")
     given = {name: value for name in REMEMBERED if (value := getattr(options, name)) is not None}
+    if options.backups is not None:  # without a last slash, because the hosts compare the place's name
+        given |= {"backups": re.sub(r"(?<=\w)/+$", "", options.backups), "backups_stopped": not options.backups}
     cluster = replace(before, hosts=hosts, users=users, wheel=package.name if package else "", extras=extras, **given)
     cluster.check_options()
+    for name in (name for name in ("console", "grpc") if given.get(name) is False):
+        if any(f"{name}-listen" in host_settings(folder, cluster, region)["manager"] for region in hosts):
+            raise ConfigError(f"--no-{name}: your settings in {folder} have {name}-listen: remove that line")
     if options.s3_credentials and not cluster.backups.startswith("s3://"):
         raise ConfigError("--s3-credentials requires --backups s3://BUCKET/PREFIX")
     return cluster, package

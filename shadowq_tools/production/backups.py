@@ -6,10 +6,14 @@ that managers and nodes can read neither the key of the backups nor the credenti
 
 from __future__ import annotations
 
+import configparser
+import re
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from shadowq.text.text_files import read_bytes, read_key_bytes
+from shadowq.protocol.errors import ConfigError
+from shadowq.text.text_files import read_bytes, read_key_bytes, read_text
 from shadowq_tools.production.cluster import Cluster
 from shadowq_tools.production.files import variables, write
 from shadowq_tools.production.rendering import TEMPLATES, render
@@ -21,14 +25,27 @@ STAGGER_S: Final = 40
 _FROM_ETC: Final = ("secret", "ca.crt", "host.crt", "host.key", "etcd-ca.crt", "etcd.crt", "etcd.key")
 
 
-def write_backups(folder: Path, cluster: Cluster, host: str) -> None:
+def read_credentials(file: Path) -> str:
+    """With the parser that boto3 uses, which keeps quotes and comments in a value. Raises ConfigError, OSError."""
+    text, parser = read_text(file), configparser.RawConfigParser()
+    with suppress(configparser.Error):  # its messages would quote the secret
+        parser.read_string(text)
+        values = parser.items("default")
+        if values and not any(re.search(r"^$|^[\"']|\s[#;]", value) for _, value in values):
+            return text
+    raise ConfigError(
+        f"{file} must have the line [default], and under it lines such as aws_access_key_id = AKIA..., "
+        'without quotes or comments behind them: see "Backups" in docs/init.md'
+    )
+
+
+def write_backups(folder: Path, cluster: Cluster, host: str, credentials: str) -> None:
     """Call it after the host's etc/ is written. Raises OSError, TextFileError."""
     target, hosts = folder / "hosts" / host, list(cluster.hosts.values())
     write(target / "backups" / KEY, read_bytes(folder / KEY))  # unchanged, since older repositories took its bytes
     for name in _FROM_ETC:
         write(target / "backups" / name, read_key_bytes(target / "etc" / name))
-    credentials = folder / CREDENTIALS
-    write(target / "backups" / CREDENTIALS, read_key_bytes(credentials) if credentials.exists() else b"")
+    write(target / "backups" / CREDENTIALS, credentials)
     etcd = ",".join(f"https://{other}:2379" for other in hosts)
     write(target / "backups/settings.env", variables(MANAGERS=cluster.link_addresses(), ETCD=etcd))
     write(target / "backups/place", cluster.backups + "\n")

@@ -26,7 +26,7 @@ class Cluster(msgspec.Struct, frozen=True):
 
     ``hosts``: by region. ``users``: by host, for ssh; "" leaves the choice to ssh's configuration, and a host that is
     not listed has root. ``days``: how long new certificates last. ``processes``: the managers on each host, and the
-    nodes. ``backups``: their place.
+    nodes. ``backups``: their place. ``backups_stopped`` tells --no-backups from a copy that is older than --backups.
     """
 
     hosts: dict[str, str] = {}
@@ -38,9 +38,12 @@ class Cluster(msgspec.Struct, frozen=True):
     console: bool = False
     grpc: bool = False
     backups: str = ""
+    backups_stopped: bool = False
 
-    def user(self, host: str) -> str:
-        return self.users.get(host, "root")
+    def user(self, host: str, region: str) -> str:
+        """A new host gets the user of the one that it replaces, or else of the first."""
+        known = list(self.hosts.values())
+        return self.users.get(host if host in known else self.hosts.get(region, known[0]), "root") if known else ""
 
     def ports(self, kind: str) -> dict[str, int]:
         """The link ports of a host's managers or nodes, by the name of their unit: manager, manager@2 and so on."""
@@ -51,9 +54,9 @@ class Cluster(msgspec.Struct, frozen=True):
         """Of all managers. The first of each host comes first, because it is the least likely to be missing."""
         return ",".join(f"{host}:{port}" for port in self.ports("manager").values() for host in self.hosts.values())
 
-    def runs(self, *releases: str) -> bool:
-        """Whether the hosts get one of these releases, such as 0.4."""
-        return self.wheel.startswith(tuple(f"shadowq-{release}." for release in releases))
+    def predates(self, minor: int) -> bool:
+        """Whether the hosts get a release before 0.``minor``, as in a rollback."""
+        return self.wheel.startswith(tuple(f"shadowq-0.{older}." for older in range(minor)))
 
     def check_options(self) -> None:
         """Raises ConfigError."""
@@ -66,14 +69,16 @@ class Cluster(msgspec.Struct, frozen=True):
                 f"--backups: {self.backups!r} is neither s3://BUCKET/PREFIX nor the absolute path of a directory that "
                 "all hosts mount. Use letters, digits and . / = + @ _ -"
             )
-        if self.backups and self.runs("0.3", "0.4"):
+        if self.backups and self.predates(5):
             raise ConfigError(f"{self.wheel} cannot schedule backups: name a newer --package, or add --no-backups")
 
 
 def read_cluster(folder: Path) -> Cluster:
-    """Only a new cluster opens the console's and gRPC's ports unasked. Raises OSError, TextFileError."""
+    """Only a new cluster opens the console's and gRPC's ports unasked. Raises ConfigError, OSError, TextFileError."""
     file = folder / "cluster.json"
     if file.exists():
         return read_json(file, Cluster)
+    if (folder / "cluster.env").exists():
+        raise ConfigError(f"{file} is missing, and has the cluster's options: restore it from your copy")
     is_new = not (folder / "secret").exists()
     return Cluster(console=is_new, grpc=is_new)

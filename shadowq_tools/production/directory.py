@@ -51,7 +51,7 @@ MONITORS: Final = 2
 
 
 def write_cluster(
-    folder: Path, cluster: Cluster, package: Package | None, *, alerts: str, renew: bool, credentials: bytes | None
+    folder: Path, cluster: Cluster, package: Package | None, *, alerts: str, renew: bool, credentials: str
 ) -> datetime:
     """Returns when the first certificate expires. Raises BackupError, ConfigError, OSError, TextFileError."""
     check_settings_names(folder, cluster.hosts)
@@ -62,13 +62,13 @@ def write_cluster(
     ends = [links.certify(folder / "me.crt", "operator")]
     ends.append(links.certify(folder / "monitoring/prometheus.crt", "prometheus"))
     _write_monitoring(folder, cluster, alerts)
-    if credentials is not None:
+    if credentials:
         write(folder / backups.CREDENTIALS, credentials)
     for host, units in settings.items():
         etc = folder / "hosts" / host / "etc"
         ends += [links.certify(etc / "host.crt", host), etcd.certify(etc / "etcd.crt", host)]
         if cluster.console:
-            ends.append(links.certify(etc / "console.crt", host, days_max=BROWSER_DAYS_MAX))
+            ends.append(links.certify(etc / "host-console.crt", host, days_max=BROWSER_DAYS_MAX))
         write(etc / "etcd.yaml", etcd_settings(cluster, host))
         for unit, values in units.items():
             write(etc / f"{unit}.toml", as_toml(values))
@@ -77,7 +77,7 @@ def write_cluster(
         for name in (*SECRETS, *AUTHORITIES):
             write(etc / name, read_key_bytes(folder / name))
         if cluster.backups:
-            backups.write_backups(folder, cluster, host)
+            backups.write_backups(folder, cluster, host, credentials)
         _write_installer(etc.parent, cluster, package)
     if package:
         write(folder / package.name, package.wheel)
@@ -109,6 +109,10 @@ def _check_secrets(folder: Path, cluster: Cluster) -> None:
             raise ConfigError(str(error)) from error
     if cluster.backups:
         read_spellings(folder / backups.KEY)
+    for name in ("secret", *[backups.KEY] * bool(cluster.backups)):  # their readers take a comment for a key
+        in_use = {line for copy in folder.glob(f"hosts/*/*/{name}") for line in read_key_bytes(copy).splitlines()}
+        if any(line.lstrip().startswith(b"# ") for line in {*read_key_bytes(folder / name).splitlines()} - in_use):
+            raise ConfigError(f"{folder / name} cannot have comments, which would count as secrets: remove them")
 
 
 def _write_installer(target: Path, cluster: Cluster, package: Package | None) -> None:
@@ -121,7 +125,10 @@ def _write_installer(target: Path, cluster: Cluster, package: Package | None) ->
         write(target / "constraints.txt", package.constraints)
         for old in set(target.glob("shadowq-*.whl")) - {target / package.name}:
             old.unlink()
-    ports = {"etcd": 2379, **cluster.ports("manager"), **cluster.ports("node")}
+    managers = list(cluster.ports("manager").items())
+    if cluster.predates(5):  # in a rollback, the further managers must leave gRPC's port before the first restarts
+        managers.reverse()
+    ports = {"etcd": 2379, **dict(managers), **cluster.ports("node")}
     text = variables(
         HOST=target.name,
         HOSTS=" ".join(cluster.hosts.values()),
@@ -129,6 +136,7 @@ def _write_installer(target: Path, cluster: Cluster, package: Package | None) ->
         EXTRAS=",".join(sorted({*cluster.extras, *["s3"] * cluster.backups.startswith("s3:")})),
         SERVICES=" ".join(f"{unit}={port}" for unit, port in ports.items()),
         BACKUPS=cluster.backups,
+        BACKUPS_STOPPED="yes" * cluster.backups_stopped,
     )
     write(target / "host.env", text)
 
@@ -148,7 +156,7 @@ def _write_deployer(folder: Path, cluster: Cluster, managers: dict[str, Settings
     }
     text = variables(
         HOSTS=" ".join(cluster.hosts.values()),
-        LOGINS=" ".join(f"{cluster.user(host)}@{host}".removeprefix("@") for host in cluster.hosts.values()),
+        LOGINS=" ".join(f"{cluster.users[host]}@{host}".removeprefix("@") for host in cluster.hosts.values()),
         BACKUPS=cluster.backups,
         OPERATOR_PORTS=" ".join(
             [*addresses("listen"), *cluster.link_addresses().split(","), *addresses("console-listen")]

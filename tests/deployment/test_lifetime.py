@@ -99,6 +99,7 @@ def test_the_upgrade_opens_no_port(desk: Desk) -> None:
 
 
 def test_backups_the_console_and_grpc_are_turned_on(desk: Desk) -> None:
+    desk.run("mkdir ~/older; cp -r hosts *.sh cluster.env ~/older")
     said = desk.run("shadowq init . --backups /srv/backups; ./deploy.sh", status=1).stderr
     assert "q1.example.org: the check failed: /srv/backups is on this host's own disk" in said
     ports = _open_ports(desk)
@@ -107,6 +108,7 @@ def test_backups_the_console_and_grpc_are_turned_on(desk: Desk) -> None:
     assert _open_ports(desk) - ports == {"9724", "9924"}
     assert _backups(desk) >= 3
     assert desk.json("doctor")["findings"] == []
+    assert "deploy from a newer copy" in desk.run("~/older/deploy.sh", status=1).stderr
 
 
 def test_more_processes_share_the_queues_and_fail_no_direct_call(desk: Desk) -> None:
@@ -166,8 +168,7 @@ def test_all_three_machines_are_lost(desk: Desk, load: ExitStack) -> None:
         host.power_off()
     for host in desk.hosts[3:]:
         host.run("rm /root/.ssh/authorized_keys")
-    desk.run(r"printf 'Host *\nUser admin\n' >> ~/.ssh/config")
-    assert "restore that first" in desk.run(restore).stderr
+    assert "restore first" in desk.run(restore.replace("=q", "=admin@q")).stderr
     sent = json.loads(desk.run("cat sent.json").stdout)
     assert len(sent) > 100
     assert json.loads(desk.run("python shop.py take q5").stdout) == sent

@@ -219,6 +219,7 @@ def test_the_page_leads_to_a_watched_cluster_that_survives_a_machine(desk: Desk)
     ]
     assert re.search(".*".join(seen), desk.printed, re.S), desk.printed[-5000:]
     desk.hosts[1].run("grep -r 'it works' /var/lib/shadowq/node", status=1)
+    desk.hosts[0].run("journalctl -u shadowq-etcd | grep -c 'became pre-candidate'")
     disasters = blocks_of("disasters.md")
     desk.run("".join([*disasters["Before you start"], *disasters["etcd is lost"], "grep -q queues/orders etcd.backup"]))
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import socket
+import sys
 from pathlib import Path
 
 import pytest
@@ -15,9 +17,10 @@ from shadowq_tools.local_cluster.processes import spawn
 from shadowq_tools.local_cluster.state import Member
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 
 
+@pytest.mark.long
 def test_a_second_manager_gets_clients_and_queues_and_its_death_loses_nothing(tmp_path: Path) -> None:
     commands, sent = Commands(["--share-port"]), []
     with LocalCluster(tmp_path, regions=["a"], port=0, commands=commands) as cluster:
@@ -44,3 +47,27 @@ def test_a_second_manager_gets_clients_and_queues_and_its_death_loses_nothing(tm
         wait_for(lambda: owners() == ["manager-a"] * 4, 30)
         assert sum(cluster.admin.shards(name)["shards"][0]["messages"] for name in "abcd") == len(sent)
         assert len({one["MessageId"][:18] for one in sent}) == 2, "an id begins with the session of its manager"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc/net")
+def test_grpc_is_shared_too_but_only_by_managers_that_are_ready(tmp_path: Path) -> None:
+    def listeners(port: int) -> int:
+        rows = (row.split() for name in ("tcp", "tcp6") for row in Path("/proc/net", name).read_text().splitlines())
+        return sum(row[1].endswith(f":{port:04X}") and row[3] == "0A" for row in rows)
+
+    commands, log = Commands(["--share-port"]), tmp_path / "twin.log"
+    with (
+        LocalCluster(tmp_path, regions=["a"], port=0, commands=commands) as cluster,
+        socket.create_server(("127.0.0.1", 0)) as silent,
+    ):
+        first = cluster.member("manager-a").ports
+        ports = {"client": first["client"], "grpc": first["grpc"], "link": free_ports(1)[0]}
+        command = commands.manager(cluster.state, Member("twin", "manager", "a", ports), cluster.data_dir)
+        for options, count in (([f"--etcd=127.0.0.1:{silent.getsockname()[1]}"], 1), ([], 2)):
+            with spawn([*command, *options], log, die_with_parent=True) as twin:
+                try:
+                    wait_for(lambda options=options: not options or "not answered yet" in log.read_text(), 60)
+                    wait_for(lambda count=count: listeners(first["grpc"]) == count, 60)
+                finally:
+                    twin.terminate()
+            assert twin.returncode == 0

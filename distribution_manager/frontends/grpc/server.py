@@ -82,14 +82,16 @@ class GrpcServer:
         before, self._certificate = self._certificate, self._renewed
         return None if before is self._certificate else self._certificate
 
-    async def start(self, address: Address) -> int:
-        """Returns the port. Raises OSError."""
-        family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
-        # gRPC would not say why it cannot listen. A trial that listened could take connections from other managers.
-        with socket.socket(family) as trial:
+    def check_port(self, address: Address) -> None:
+        """Raises OSError, with the reason that gRPC would not give. It does not listen, so it takes no connection."""
+        with socket.socket(socket.AF_INET6 if ":" in address.host else socket.AF_INET) as trial:
             trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, self._shares_port)
             trial.bind(address)
+
+    async def start(self, address: Address) -> int:
+        """Returns the port. Raises OSError."""
+        self.check_port(address)
         if self._renewed is None:
             port = self._server.add_insecure_port(str(address))
         else:

@@ -55,6 +55,9 @@ check_host() {
       fail "$folder has the data of a node that --processes leaves out: raise it again, or" \
         'see "Use more cores" in docs/init.md'
   done
+  [ -n "$BACKUPS$BACKUPS_STOPPED" ] || [ ! -L /etc/systemd/system/timers.target.wants/shadowq-autobackup.timer ] ||
+    fail "it makes backups, of which this directory knows nothing: deploy from a newer copy. If there is none, copy" \
+      "$BACKUP_ETC/backup.key into this one, and give shadowq init --backups $(cat $BACKUP_ETC/place)"
   [[ $BACKUPS != /* ]] || check_backup_directory
 }
 

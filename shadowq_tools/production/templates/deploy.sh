@@ -53,7 +53,7 @@ done
 
 if [ -z "$members" ]; then run create $new; else run apply $new $members; fi
 run wait "${!HOSTS[@]}"
-[ -z "$BACKUPS" ] || run back-up "${!HOSTS[@]}"
+run back-up "${!HOSTS[@]}"
 for address in $OPERATOR_PORTS; do warn_if_closed "$address"; done
 echo "deployed: ${HOSTS[*]}"
 echo "$PLACES"

@@ -21,5 +21,5 @@ client-transport-security: &tls
   skip-client-san-verification: true
 peer-transport-security: *tls
 # Behind NAT, a host calls from an address that its certificate does not name. Only hosts have certificates of this CA.
-# Up to 3.5, etcd's file has no other name for --experimental-peer-skip-client-san-verification.
+# This is how etcd 3.4 and 3.5 spell skip-client-san-verification, which later versions find above.
 PeerTLSInfo: {SkipClientSANVerify: true}

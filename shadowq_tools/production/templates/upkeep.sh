@@ -41,6 +41,9 @@ install_backups() {
   step "setting up backups" "check the free space in /etc"
   install -d -m 750 $BACKUP_ETC
   chown root:shadowq-backups $BACKUP_ETC
+  if [ -e $BACKUP_ETC/backup.key ] && ! cmp -s {$BACKUP_ETC,backups}/backup.key; then # backups elsewhere may need it
+    cp -p --backup=numbered $BACKUP_ETC/backup.key $BACKUP_ETC/former-backup.key
+  fi
   put root:shadowq-backups 640 $BACKUP_ETC backups/*
   put root 755 /usr/local/sbin shadowq-backups
   put root 644 /etc/systemd/system shadowq-autobackup.{service,timer}

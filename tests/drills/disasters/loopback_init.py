@@ -24,7 +24,7 @@ def write(path: Path, content: str | bytes) -> None:
         return files.write(path, content)
     text = content if isinstance(content, str) else content.decode()
     if "hosts" in path.parts and (path.suffix == ".sh" or text.startswith("#!")):
-        text = re.sub("(?<=[ =<>'\"])/(etc|opt|usr/local|var/lib)/", r"$MACHINE\g<0>", text)
+        text = re.sub(r"(?<!\w)/(etc|opt|usr/local|var/lib)/", r"$MACHINE\g<0>", text)
     return files.write(path, with_ports(text))
 
 

@@ -16,7 +16,7 @@ ssh() (
 systemctl() {
   local unit file
   for unit in "${@:2}"; do
-    [[ $unit == --now || $unit == --quiet || $unit == --signal=KILL || $unit == *.timer || $unit == *@* ]] && continue
+    [[ $unit == --now || $unit == --quiet || $unit == --signal=KILL || $unit == *.timer || $unit == *\* ]] && continue
     [[ $unit =~ ^shadowq-(etcd|node|manager)$ ]] || return 5
     file=$MACHINE/${unit#shadowq-}
     case "$1 $2" in

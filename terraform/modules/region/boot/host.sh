@@ -16,7 +16,7 @@ secret authority new_authorities | base64 --decode | tar -xz
 secret ca cat ca.crt >/dev/null
 printf 'cluster = "%s"\nhealth-listen = "127.0.0.1:9425"\n' "$CLUSTER" >manager.toml
 printf 'cluster = "%s"\nhealth-listen = "127.0.0.1:7601"\n' "$CLUSTER" >node.toml
-init .
+init . # with its secrets in place, it counts as an existing cluster, whose console and gRPC stay off
 mv "hosts/$NAME" host
 rm -rf hosts ca.key etcd-ca.key /run/first
 

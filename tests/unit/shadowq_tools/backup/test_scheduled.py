@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from distribution_manager.admin.backup_messages import Access, Catalog
+from distribution_manager.core.cluster.records import OperatorRecord
 from shadowq.admin import routes
 from shadowq.admin.route import Request
 from shadowq.client.admin import ClusterError
@@ -36,10 +37,11 @@ class Site:
         self.record: dict[str, Any] | None = {}
         self.lost: list[dict[str, str]] = []
         self.etcd_is_up = True
+        self.access = Access()
 
     def call(self, request: Request[Any]) -> Any:
         if request.route is routes.BACKUP_CATALOG:
-            return encode(Catalog(self.now_s * 1000, versions.NEWEST, [], Access(), [], []))
+            return encode(Catalog(self.now_s * 1000, versions.NEWEST, [], self.access, [], []))
         if request.route is routes.STORAGE:
             return {"nodes": [{"lost": self.lost}]}
         if self.record is None:
@@ -118,6 +120,17 @@ def test_after_lost_messages_nothing_is_pruned_and_no_backup_is_good(site: Site)
     for _ in range(3):
         assert "has lost messages" in site.round().warnings[0]
     assert (site.numbers, site.record["good_ms"]) == ([1, 2, 3, 4], good_ms)
+
+
+def test_access_that_went_with_etcd_is_not_displaced_but_revoked_access_is(site: Site) -> None:
+    ann, bob = (Access(operators={name: OperatorRecord("look", "0" * 64)}) for name in ("ann", "bob"))
+    site.access = ann
+    site.round()
+    site.record, site.access = {}, bob
+    for _ in range(2):
+        assert "lacks the access keys and operators of backup 1" in site.round().warnings[0]
+    for site.access in (ann, Access()):
+        assert site.round().warnings == []
 
 
 def test_a_host_that_cannot_write_says_so(site: Site) -> None:

@@ -66,7 +66,7 @@ def wheel(version: str) -> str:
 def test_later_runs_change_only_what_they_are_asked_to() -> None:
     init(*HOSTS, "--package", wheel("1"), "--extras=s3", "--alerts=http://pager.test", "--days=30")
     assert init() == set()
-    assert init("--renew") == {"host.crt", "console.crt", "etcd.crt", "me.crt", "prometheus.crt"}
+    assert init("--renew") == {"host.crt", "host-console.crt", "etcd.crt", "me.crt", "prometheus.crt"}
     changed = init("d=q4.test", "e=q5.test", *HOSTS)
     assert {Path(name).suffix for name in changed} == {".toml", ".yaml", ".yml", ".env", ".json"}
     assert {place.parent.name for place in LIVE.glob("hosts/*/monitoring")} == {"q1.test", "q2.test"}
@@ -208,16 +208,49 @@ def as_of_release_0_4() -> None:
     (LIVE / "cluster.json").write_text(json.dumps({key: cluster[key] for key in ("hosts", "wheel", "extras", "days")}))
 
 
+def as_made_by_hand() -> None:
+    for file in LIVE.glob("cluster.*"):
+        file.unlink()
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "arguments", "message"),
+    [
+        ("secret", "a" * 32 + "\n# made in January 2027", "", "cannot have comments"),
+        ("backup.key", "# made in January 2027\n" + "a" * 32, "", "cannot have comments"),
+        ("manager.toml", 'grpc-listen = "0.0.0.0:9724"', "--no-grpc", "have grpc-listen: remove"),
+        ("b.manager.toml", "share-port = false", "--processes=2", "remove share-port"),
+        *(
+            ("s3-credentials", text, "", "must have the line [default]")
+            for text in ("", "id,secret\na,b", "[live]\nregion = a", '[default]\nregion = "a"', "[default]\na = b # c")
+        ),
+    ],
+)
+def test_an_edit_that_would_mislead_is_refused(capsys, name: str, text: str, arguments: str, message: str) -> None:
+    init(*HOSTS, "--backups=s3://bucket/live/")
+    assert (FIRST / "backups/place").read_text() == "s3://bucket/live\n"
+    (LIVE / name).write_text(text)
+    assert message in refusal(capsys, *arguments.split())
+
+
+def test_lost_options_do_not_turn_backups_off(capsys) -> None:
+    init(*HOSTS, "--backups=s3://bucket/live")
+    (LIVE / "cluster.json").unlink()
+    assert "cluster.json is missing" in refusal(capsys, *HOSTS)
+
+
 def test_users_are_remembered_and_the_hosts_of_an_old_directory_keep_root() -> None:
     init("a=Ann@example.org@Q1.test", *HOSTS[1:])
     init(*HOSTS)
     assert variable(LIVE / "cluster.env", "LOGINS") == "Ann@example.org@q1.test q2.test 10.0.0.3"
     as_of_release_0_4()
     init("a=q4.test", "b=admin@q2.test", HOSTS[2])
-    assert variable(LIVE / "cluster.env", "LOGINS") == "q4.test admin@q2.test root@10.0.0.3"
+    assert variable(LIVE / "cluster.env", "LOGINS") == "root@q4.test admin@q2.test root@10.0.0.3"
+    init("a=q4.test", "b=q5.test", HOSTS[2], "d=q6.test")
+    assert variable(LIVE / "cluster.env", "LOGINS") == "root@q4.test admin@q5.test root@10.0.0.3 root@q6.test"
 
 
-@pytest.mark.parametrize("make_old", [as_of_release_0_4, (LIVE / "cluster.json").unlink], ids=["0.4", "by hand"])
+@pytest.mark.parametrize("make_old", [as_of_release_0_4, as_made_by_hand], ids=["0.4", "by hand"])
 def test_only_a_new_cluster_opens_ports_unasked(make_old) -> None:
     def listeners() -> set[str]:
         return settings().keys() & {"console-listen", "grpc-listen"}
@@ -237,7 +270,9 @@ def test_only_a_new_cluster_opens_ports_unasked(make_old) -> None:
 
 def test_browsers_get_a_certificate_that_safari_accepts() -> None:
     init(*HOSTS, "--days=3000")
-    host, console = (x509.load_pem_x509_certificate((FIRST / f"etc/{n}.crt").read_bytes()) for n in ("host", "console"))
+    host, console = (
+        x509.load_pem_x509_certificate((FIRST / f"etc/{n}.crt").read_bytes()) for n in ("host", "host-console")
+    )
     assert [(one.not_valid_after_utc - one.not_valid_before_utc).days for one in (host, console)] == [3000, 824]
 
 
@@ -258,15 +293,19 @@ def test_further_processes_change_no_running_one_and_share_only_what_they_can(ca
     assert "/node@%i.toml --data /var/lib/shadowq/node@%i\n" in (FIRST / "shadowq-node@.service").read_text()
     (LIVE / "b.node.toml").write_text('store = "postgresql://me@db.test/queues"')
     assert "cannot share the database" in refusal(capsys)
+    (LIVE / "b.node.toml").unlink()
+    init("--package", wheel("0.4.0"))
+    assert "grpc-listen" not in settings("manager@2")
+    assert variable(FIRST / "host.env", "SERVICES").startswith("etcd=2379 manager@2=9432 manager=9424 node=")
     init("--processes=1")
     assert not list(LIVE.glob("hosts/*/etc/*@*"))
 
 
 def test_backups_are_turned_on_and_off_and_keep_their_key(capsys) -> None:
     init(*HOSTS, "--package", wheel("0.5.0"))
-    Path("mine").write_text("[default]\r\n", encoding="utf-16")
+    Path("mine").write_text("[default]\r\nregion = a", encoding="utf-16")
     init("--backups=s3://bucket/live", "--s3-credentials=mine")
-    assert (FIRST / "backups/s3-credentials").read_text() == "[default]\n"
+    assert (FIRST / "backups/s3-credentials").read_text() == "[default]\nregion = a"
     assert (variable(FIRST / "host.env", "EXTRAS"), settings()["backup-age-max-s"]) == ("s3", 3600)
     assert len({file.read_text() for file in LIVE.glob("hosts/*/*.timer")}) == 3
     assert "add --no-backups" in refusal(capsys, "--package", wheel("0.4.0"))
