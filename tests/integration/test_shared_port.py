@@ -55,19 +55,19 @@ def test_grpc_is_shared_too_but_only_by_managers_that_are_ready(tmp_path: Path) 
         rows = (row.split() for name in ("tcp", "tcp6") for row in Path("/proc/net", name).read_text().splitlines())
         return sum(row[1].endswith(f":{port:04X}") and row[3] == "0A" for row in rows)
 
-    commands, log = Commands(["--share-port"]), tmp_path / "twin.log"
+    (grpc_port, link_port), log = free_ports(2), tmp_path / "twin.log"
+    commands = Commands(["--share-port", f"--grpc-listen=127.0.0.1:{grpc_port}"])
     with (
         LocalCluster(tmp_path, regions=["a"], port=0, commands=commands) as cluster,
         socket.create_server(("127.0.0.1", 0)) as silent,
     ):
-        first = cluster.member("manager-a").ports
-        ports = {"client": first["client"], "grpc": first["grpc"], "link": free_ports(1)[0]}
+        ports = {"client": cluster.member("manager-a").ports["client"], "link": link_port}
         command = commands.manager(cluster.state, Member("twin", "manager", "a", ports), cluster.data_dir)
         for options, count in (([f"--etcd=127.0.0.1:{silent.getsockname()[1]}"], 1), ([], 2)):
             with spawn([*command, *options], log, die_with_parent=True) as twin:
                 try:
                     wait_for(lambda options=options: not options or "not answered yet" in log.read_text(), 60)
-                    wait_for(lambda count=count: listeners(first["grpc"]) == count, 60)
+                    wait_for(lambda count=count: listeners(grpc_port) == count, 60)
                 finally:
                     twin.terminate()
             assert twin.returncode == 0
