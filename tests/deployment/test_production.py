@@ -249,7 +249,7 @@ def test_the_console_and_grpc_need_tls_and_credentials(desk: Desk) -> None:
     session = "curl -s --cacert ca.crt -o /dev/null -w '%{http_code} ' -X POST https://q2.example.org:9924/session"
     assert desk.run(f"""{session}; {session} -H "Authorization: Bearer $(cat me.token)" """).stdout == "401 200 "
     desk.machine.path("/root/shadowq-live/worker.py").write_text(WORKER)
-    assert "VisibilityTimeout" in desk.run("python worker.py").stdout
+    assert desk.run("python worker.py").stdout == "{}\n"
     assert "UNAUTHENTICATED" in desk.run("sed /^os.environ/d worker.py | python", status=1).stderr
 
 

@@ -66,7 +66,7 @@ def test_grpc_is_shared_too_but_only_by_managers_that_are_ready(tmp_path: Path) 
         for options, count in (([f"--etcd=127.0.0.1:{silent.getsockname()[1]}"], 1), ([], 2)):
             with spawn([*command, *options], log, die_with_parent=True) as twin:
                 try:
-                    wait_for(lambda options=options: not options or "not answered yet" in log.read_text(), 60)
+                    wait_for(lambda count=count: log.read_text().count("serving clients on") == count, 60)
                     wait_for(lambda count=count: listeners(grpc_port) == count, 60)
                 finally:
                     twin.terminate()
