@@ -12,7 +12,7 @@ from typing import Any, Final
 from distribution_manager.config import ManagerConfig
 from shadow_nodes.config import NodeSettings
 from shadowq.protocol.errors import ConfigError
-from shadowq.settings import check_settings_file
+from shadowq.settings import check_settings_file, option_name, parse_settings, settings_of
 from shadowq.text.text_files import parse_toml, read_text
 from shadowq_tools.production.cluster import Cluster
 
@@ -69,12 +69,24 @@ def host_settings(folder: Path, cluster: Cluster, region: str) -> dict[str, Sett
                 settings.pop("encryption-key-file", None)
             own = _operator_settings(folder, region, kind, fixed=settings.keys() - REPLACEABLE.get(kind, ()))
             settings |= (_manager_defaults(cluster) if kind == "manager" else {}) | own
+            _check_together(kind, settings, region)
             units[unit] = {key: value for key, value in settings.items() if unit == kind or key not in unshared}
     if cluster.processes > 1 and units["node"].get("store", "embedded") != "embedded":
         raise ConfigError("--processes: nodes cannot share the database that the setting store names: use 1")
     if cluster.processes > 1 and str(units["manager"]["share-port"]).lower() in {"false", "0"}:
         raise ConfigError("--processes: managers must share their port: remove share-port from your settings")
     return units
+
+
+def _check_together(kind: str, settings: Settings, region: str) -> None:
+    """As the service will. Only the host has the files and extras, so any file stands in, and tracing is left out."""
+    files = {option_name(one.name) for one in settings_of(KINDS[kind]) if one.metadata["parse"] is Path}
+    texts = {key: ",".join(value) if isinstance(value, list) else str(value) for key, value in settings.items()}
+    texts |= dict.fromkeys(files & texts.keys() - {"data"}, __file__)
+    try:
+        parse_settings(KINDS[kind], {key.replace("-", "_"): texts[key] for key in texts.keys() - {"trace-endpoint"}})
+    except ConfigError as error:
+        raise ConfigError(f"{error} (correct {kind}.toml or {region}.{kind}.toml)") from error
 
 
 def _manager_defaults(cluster: Cluster) -> Settings:

@@ -25,6 +25,8 @@ apt-get update
 DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get install --yes python3-venv curl openssl
 """
 ENTER = "cd ~/shadowq-live; source venv/bin/activate; umask 077"
+RELEASES = tomllib.loads((ROOT / "tests/releases.toml").read_text())["releases"]
+COMMITS = {release["version"]: release["commit"] for release in RELEASES}
 PROXIES = {"frankfurt": "1423", "paris": "2341", "london": "3142"}
 """The hosts that each prefers. The digits are its port, too."""
 
@@ -55,9 +57,7 @@ class Desk:
 
     def old_guide(self, version: str) -> list[str]:
         """Puts that release into ~/old, and returns the blocks of commands of its docs/production.md."""
-        releases = tomllib.loads((ROOT / "tests/releases.toml").read_text())["releases"]
-        commit = next(release["commit"] for release in releases if release["version"] == version)
-        home = self.machine.path("/root")
+        commit, home = COMMITS[version], self.machine.path("/root")
         subprocess.run(f"git archive --prefix=old/ {commit} | tar -xC {home}", shell=True, cwd=ROOT, check=True)
         return re.findall(r"^```sh\n(.*?)^```", (home / "old/docs/production.md").read_text(), re.S | re.M)
 

@@ -16,9 +16,9 @@ import pytest
 from shadowq.version import VERSION
 from tests.deployment import test_aws
 from tests.deployment.conftest import NEXT_VERSION, ROOT
+from tests.deployment.desk import COMMITS
 from tests.deployment.load import parse_key, under_load
 from tests.deployment.test_aws import START_S, Deployment, boot_script, options_for
-from tests.deployment.test_maintenance import OLD_COMMIT
 from tests.waiting import wait_for
 
 pytestmark, deployment = test_aws.pytestmark, test_aws.deployment
@@ -81,7 +81,7 @@ def test_inputs_that_cannot_work_fail_the_plan(deployment: Deployment) -> None:
 def test_a_cluster_of_release_0_3_plans_no_replacement(deployment: Deployment, tmp_path: Path) -> None:
     for file in tmp_path.glob("terraform/**/*.tf"):
         file.unlink()
-    subprocess.run(f"git archive {OLD_COMMIT} terraform | tar -xC {tmp_path}", shell=True, cwd=ROOT, check=True)
+    subprocess.run(f"git archive {COMMITS['0.3.0']} terraform | tar -xC {tmp_path}", shell=True, cwd=ROOT, check=True)
     options = options_for(VERSION)
 
     def planned() -> set[tuple[str, str]]:

@@ -178,6 +178,8 @@ def test_wrong_settings_are_refused(capsys: pytest.CaptureFixture[str]) -> None:
     for line, message in (
         ("grpc_listen = ''", "did you mean grpc-listen"),
         ("grpc-listen = 9724", "is not host:port"),
+        ("log-level = 'debug.'", "is not one of debug"),
+        ("lease-ttl-s = 1", "is not within"),
         ("require-auth = false", "sets require-auth itself"),
     ):
         (LIVE / "c.manager.toml").write_text(line)
