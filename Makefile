@@ -210,7 +210,7 @@ test-deployment: $(READY) chart-programs postgresql ## terraform/ on local test 
 # Part of test-long. Skipped without root on Debian. It installs packages only inside its machines.
 test-production: $(READY) ## follow docs/production.md and docs/init.md on local test machines; 25 minutes
 	@$(INSTALL) mmdebstrap ip
-	$(BIN)/pytest -rs tests/deployment/test_production.py tests/deployment/test_maintenance.py tests/deployment/test_lifetime.py $(ARGS)
+	$(BIN)/pytest -rs -n 2 --dist loadfile $(addprefix tests/deployment/,test_lifetime.py test_production.py test_maintenance.py) $(ARGS)
 
 test-image: $(READY) ## build the container image, and run a manager and a node from it; needs root
 	@$(INSTALL) buildah mmdebstrap podman runc

@@ -95,6 +95,8 @@ from shadowq.protocol.ids import SESSION_BITS
 from shadowq.runtime.background_tasks import BackgroundTasks
 from shadowq.runtime.gc_pauses import GcPauses
 from shadowq.runtime.open_files import allow_open_files, connections_that_fit, preallocate_descriptors
+from shadowq.runtime.watchdog import feed_watchdog
+from shadowq.settings import variable
 from shadowq.version import VERSION
 
 if TYPE_CHECKING:
@@ -207,6 +209,13 @@ class Manager:
             self._tasks.start(self.nodes.introduce(str(address)))
         if config.share_port:
             self._tasks.start(self._take_clients_when_ready())
+            if systemd := variable("NOTIFY_SOCKET"):
+                self._tasks.start(feed_watchdog(systemd, self._has_twin))
+
+    def _has_twin(self) -> bool:
+        """If so, a hang must end in a kill: the port would go on taking connections, and probes could miss that."""
+        here = self.config.region, self.config.endpoint
+        return sum((one.region, one.endpoint) == here for one in self.driver.directory.managers.values()) > 1
 
     async def _check_keys(self) -> None:
         """Raises ConfigError. Without etcd the start goes on, and the check comes with etcd's first answer."""

@@ -34,12 +34,14 @@ class BackupRecord(TypedDict, total=False):
     """``good_ms``: the time of the last backup without warnings. ``problem``: that of scheduled rounds, or "".
 
     ``place``, ``written_ms``: where the last scheduled round wrote a backup, and that backup's time.
+    ``restored_ms``: the time of the backup from which access keys were last restored.
     """
 
     good_ms: int
     problem: str
     place: str
     written_ms: int
+    restored_ms: int
 
 
 class BackupState(TypedDict):

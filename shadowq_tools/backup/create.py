@@ -45,12 +45,12 @@ def read_catalog(admin: AdminClient, *, survivors: bool = False) -> Catalog:
 
 
 def create(
-    admin: AdminClient, repository: Repository, work: Work, *, full: bool, survivors: bool = False, is_new: bool = False
+    admin: AdminClient, repository: Repository, work: Work, *, full: bool, survivors: bool = False, forgot: bool = False
 ) -> tuple[Manifest, int]:
     """The new backup, and how many bytes were written. ``full``: trust nothing that the repository has.
 
     ``survivors``: take what the reachable replicas have committed, without etcd and without a quorum.
-    ``is_new``: the cluster has no record of any backup, as after the loss of etcd. So it may have lost its keys, too.
+    ``forgot``: the cluster has no record of the newest backup, as after the loss of etcd. It may have lost keys, too.
     """
     if survivors:
         admin = admin.without(admin.silent())  # or each request would wait for the lost managers
@@ -61,10 +61,11 @@ def create(
             writer.stored.clear()
         try:
             former = repository.manifest(newest) if newest and not full else None
-            if former is not None and (lost := _lost(former, catalog, is_new=is_new)):
+            if former is not None and (lost := _lost(former, catalog, forgot=forgot)):
                 raise RestoreFirstError(
-                    f"the cluster lacks {lost}: restore first, or give this cluster another repository. If they are "
-                    "not needed, run shadowq backup create --full once"
+                    f"the cluster lacks {lost}: restore first (if only etcd was lost: shadowq recover, then restore "
+                    "--only-keys), or give this cluster another repository. If they are not needed, run "
+                    "shadowq backup create --full once"
                 )
             manifest = _Backup(admin, writer, work, former, survivors=survivors).make(newest + 1, catalog)
         except DamagedError as error:
@@ -89,15 +90,13 @@ def report(admin: AdminClient, news: BackupRecord) -> None:
         admin.call(routes.REPORT_BACKUP({}, news))
 
 
-def _lost(former: Manifest, catalog: Catalog, *, is_new: bool) -> str:
+def _lost(former: Manifest, catalog: Catalog, *, forgot: bool) -> str:
     """What must be restored before the next backup, or ""."""
     if lost := _lost_queues(former, catalog):
         return f"{len(lost):,} of the queues of backup {former.number}, such as {min(lost)}"
-    had, has = (
-        {key.access_key_id for key in access.keys} if former.access.keys else access.operators.keys()
-        for access in (former.access, catalog.access)
-    )
-    return f"the access keys and operators of backup {former.number}" if is_new and had and had.isdisjoint(has) else ""
+    had, has = ({*(key.access_key_id for key in one.keys), *one.operators} for one in (former.access, catalog.access))
+    count = len(had - has) if forgot else 0
+    return f"{count:,} of the access keys and operators of backup {former.number}" if count else ""
 
 
 def _lost_queues(former: Manifest, catalog: Catalog) -> set[str]:

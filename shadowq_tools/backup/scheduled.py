@@ -98,7 +98,7 @@ class Round:
         if _is_within(newest_ms, self.every_ms) and not is_new:
             self._give_way(f"nothing to do: the newest backup is of {utc_text(newest_ms)}")
             return
-        self._create(repository, is_new=is_new)
+        self._create(repository, forgot=record is not None and _newest_known_ms(record) < newest_ms)
         if record and record.get("place") == _place(repository) and record.get("written_ms", 0) > newest_ms:
             self.errors.append(
                 f"{repository.target} lacks the scheduled backup of {utc_text(record['written_ms'])}, so the hosts "
@@ -109,8 +109,8 @@ class Round:
                 step(repository)
         self.warnings += filter(None, [_last_check(repository).damage])
 
-    def _create(self, repository: Repository, *, full: bool = False, is_new: bool = False) -> None:
-        manifest, _ = create(self.admin, repository, self.work, full=full, is_new=is_new)
+    def _create(self, repository: Repository, *, full: bool = False, forgot: bool = False) -> None:
+        manifest, _ = create(self.admin, repository, self.work, full=full, forgot=forgot)
         self.notes.append(f"made {'full ' * full}backup {manifest.number} of {utc_text(manifest.unix_ms)}")
         self.warnings += [*manifest.warnings, *lost_messages(self.admin)]
         written: BackupRecord = {"place": _place(repository), "written_ms": manifest.unix_ms}
@@ -142,6 +142,10 @@ class Round:
             self.notes.append("checked the repository")
         finally:
             repository.write(LAST_CHECK, encode(last))
+
+
+def _newest_known_ms(record: BackupRecord) -> int:
+    return max(record.get("good_ms", 0), record.get("written_ms", 0), record.get("restored_ms", 0))
 
 
 def _last_check(repository: Repository) -> _Check:

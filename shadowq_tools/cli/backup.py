@@ -310,7 +310,9 @@ def run_restore(options: argparse.Namespace) -> int:
     lines = [f"{'would restore' if options.dry_run else 'restored'} from backup {number}, as of {time}:"]
     lines += [f"  {name}" if count is None else f"  {name}: {count:,} messages" for name, count in done.queues.items()]
     lines += [f"  {name}: unchanged, since it was restored before" for name in done.done_before]
-    lines += [f"  access keys and operators: {done.access_records}"] if done.access_records else []
+    lines += [f"  access keys and operators: {done.access_records}"] if done.access_records or wish.only_keys else []
+    if done.access_records and not options.dry_run:  # keys that are missing from now on were revoked, not lost
+        report(admin_client(options), {"restored_ms": done.plan.manifest.unix_ms})
     shown = {
         "backup": number,
         "time": time,

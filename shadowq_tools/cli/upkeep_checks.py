@@ -19,7 +19,7 @@ ETCD_FAULTS: Final = {
 """The patch of each series that fixes it, from etcd's changelogs. Managers depend on leases and on a watch."""
 ETCD_SERIES_MIN: Final = (3, 5)
 """Earlier ones get no more fixes."""
-_LOGS: Final = "In a cluster of shadowq init, see journalctl -u shadowq-autobackup on"
+_LOGS: Final = "In a cluster of shadowq init, ./backups.sh runs such commands; see journalctl -u shadowq-autobackup on"
 
 
 def backup_findings(look: Look) -> Iterator[Finding]:

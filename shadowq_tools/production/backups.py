@@ -54,5 +54,6 @@ def write_backups(folder: Path, cluster: Cluster, host: str, credentials: str) -
     minute, second = divmod(STAGGER_S * hosts.index(host), 60)
     write(target / "shadowq-autobackup.timer", render("shadowq-autobackup.timer", minute=minute, second=second))
     directory = cluster.backups if cluster.backups.startswith("/") else ""
-    unit = render("shadowq-autobackup.service", directory=directory) + render("build-first.service")
-    write(target / "shadowq-autobackup.service", unit)
+    writable = directory and f"-{directory}"  # if it is missing, the round must still run, to report that
+    unit = render("shadowq-autobackup.service", directory=directory, writable=writable)
+    write(target / "shadowq-autobackup.service", unit + render("build-first.service"))

@@ -149,11 +149,12 @@ def _write_deployer(folder: Path, cluster: Cluster, managers: dict[str, Settings
 
     places = {
         "SQS": [one["advertise-endpoint"] for one in managers.values()],
-        "gRPC": addresses("grpc-listen"),
+        "gRPC": [f"https://{address}" for address in addresses("grpc-listen")],
         "WebSocket": [f"wss://{address}" for address in addresses("websocket-listen")],
         "console": [f"https://{address}" for address in addresses("console-listen")],
         "backups": [cluster.backups] * bool(cluster.backups),
     }
+    joined = {name: (" " if name == "console" else ",").join(where) for name, where in places.items()}
     text = variables(
         HOSTS=" ".join(cluster.hosts.values()),
         LOGINS=" ".join(f"{cluster.users[host]}@{host}".removeprefix("@") for host in cluster.hosts.values()),
@@ -161,7 +162,7 @@ def _write_deployer(folder: Path, cluster: Cluster, managers: dict[str, Settings
         OPERATOR_PORTS=" ".join(
             [*addresses("listen"), *cluster.link_addresses().split(","), *addresses("console-listen")]
         ),
-        PLACES="\n".join(f"  {name + ':':<11}{' '.join(where)}" for name, where in places.items() if where),
+        PLACES="\n".join(f"  {name + ':':<11}{where}" for name, where in joined.items() if where),
     )
     write(folder / "cluster.env", text)
     _copy(TEMPLATES, folder, *DESK_SCRIPTS)

@@ -89,12 +89,17 @@ def test_a_newer_init_maintains_the_old_release(desk: Desk) -> None:
     assert "add --no-backups" in desk.run("shadowq init . --backups /mnt/backups/live", status=1).stderr
 
 
-def test_the_upgrade_opens_no_port(desk: Desk) -> None:
+def test_the_upgrade_opens_no_port_and_can_be_undone_until_it_is_finished(desk: Desk) -> None:
     upgrade, finish = PAGE["Upgrade"]
     ports = _open_ports(desk)
+    desk.run(f"{upgrade}shadowq init . --package shadowq-0.4*.whl; ./deploy.sh")
+    assert {release[:5] for release in desk.releases()} == {"0.4.0"}
     desk.run(upgrade + finish)
     assert desk.releases() == [VERSION] * 6
     assert _open_ports(desk) == ports
+    said = desk.run("shadowq init . --package shadowq-0.4*.whl; ./deploy.sh", status=1).stderr
+    assert "q1.example.org: the check failed: the cluster is at version 5" in said
+    desk.run("shadowq init . --package ~/clone")
     assert any("knows of no good backup" in warning for warning in desk.json("doctor")["warnings"])
 
 
@@ -104,7 +109,7 @@ def test_backups_the_console_and_grpc_are_turned_on(desk: Desk) -> None:
     assert "q1.example.org: the check failed: /srv/backups is on this host's own disk" in said
     ports = _open_ports(desk)
     printed = desk.run("shadowq init . --backups /mnt/backups/live --console --grpc; ./deploy.sh").stdout
-    assert re.search(r"gRPC: +q1.example.org:9724.*\n +console: +https://q1.example.org:9924", printed)
+    assert re.search(r"gRPC: +https://q1.example.org:9724.*\n +console: +https://q1.example.org:9924", printed)
     assert _open_ports(desk) - ports == {"9724", "9924"}
     assert _backups(desk) >= 3
     assert desk.json("doctor")["findings"] == []
@@ -129,6 +134,14 @@ def test_more_processes_share_the_queues_and_fail_no_direct_call(desk: Desk) -> 
     assert desk.hosts[1].run("ss -Hltn | grep -cE ':9[37]24 '").stdout == "4\n"
     desk.run("touch stop; while systemctl show -P SubState shop | grep -q running; do sleep 1; done")
     assert desk.run("systemctl show -P Result shop").stdout == "success\n", desk.run("journalctl -u shop").stdout
+
+
+def test_a_manager_that_hangs_behind_the_shared_port_is_restarted(desk: Desk) -> None:
+    main_pid = "systemctl show -P MainPID shadowq-manager@2"
+    hung = desk.hosts[1].run(main_pid).stdout
+    desk.hosts[1].run(f"kill -STOP {hung}")
+    wait_for(lambda: desk.hosts[1].run(main_pid).stdout not in {hung, "0\n"}, 120, "a new manager")
+    desk.run("./deploy.sh")
 
 
 def test_a_host_survives_the_next_debian_without_a_deployment(desk: Desk) -> None:

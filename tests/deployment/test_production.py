@@ -61,7 +61,7 @@ WORKER = """
 import json, os, shadowq
 key = json.load(open("shop.json"))
 os.environ |= {"AWS_ACCESS_KEY_ID": key["AccessKeyId"], "AWS_SECRET_ACCESS_KEY": key["SecretAccessKey"]}
-print(shadowq.BlockingClient("q2.example.org:9724", ca_file="ca.crt").attributes("orders"))
+print(shadowq.BlockingClient("https://q2.example.org:9724", ca_file="ca.crt").attributes("orders"))
 """
 
 NOT_FOR_DEPLOYMENTS = {"up", "add", "remove", "down", "restart", "kill", "freeze", "resume"}
@@ -248,9 +248,9 @@ def test_a_bucket_that_does_not_work_is_named(desk: Desk) -> None:
 def test_the_console_and_grpc_need_tls_and_credentials(desk: Desk) -> None:
     session = "curl -s --cacert ca.crt -o /dev/null -w '%{http_code} ' -X POST https://q2.example.org:9924/session"
     assert desk.run(f"""{session}; {session} -H "Authorization: Bearer $(cat me.token)" """).stdout == "401 200 "
-    desk.machine.path("/root/shadowq-live/worker.py").write_text(WORKER)
-    assert desk.run("python worker.py").stdout == "{}\n"
-    assert "UNAUTHENTICATED" in desk.run("sed /^os.environ/d worker.py | python", status=1).stderr
+    desk.machine.path("/root/shadowq-live/program").write_text(WORKER)
+    assert desk.run("python program").stdout == "{}\n"
+    assert "UNAUTHENTICATED" in desk.run("sed /^os.environ/d program | python", status=1).stderr
 
 
 @pytest.mark.long

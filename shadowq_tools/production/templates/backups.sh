@@ -19,6 +19,11 @@ for host in "${!HOSTS[@]}"; do
     report "$host" "$1" "backups are not set up there: run deploy.sh first"
     continue
   fi
+  if [[ $BACKUPS == /* ]] && ! as_root "$host" "test -d $BACKUPS" </dev/null; then
+    report "$host" "$1" "$BACKUPS is missing there: mount it"
+    continue
+  fi
+  [ "$host" = 0 ] || echo "using ${HOSTS[host]} instead" >&2
   as_root "$host" "$command" </dev/null && exit || status=$?
   [ $status != $SSH_FAILED ] || report "$host" "$1" "the connection broke off: run the command again"
   exit $status

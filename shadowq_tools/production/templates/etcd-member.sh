@@ -41,7 +41,8 @@ check_etcd_version() {
   theirs=$(curl -fsS --noproxy '*' --max-time 5 --cacert etc/etcd-ca.crt --cert etc/etcd.crt --key etc/etcd.key \
     "https://$1:${PORT[etcd]}/version" | sed -n 's/.*"etcdcluster":"3\.\([0-9]*\).*/\1/p')
   ((${theirs:-0} == 0 || ours == theirs || ours == theirs + 1)) ||
-    fail "its etcd 3.$ours cannot join a cluster of 3.$theirs: use a machine with the distribution of the other hosts"
+    fail "its etcd 3.$ours cannot join a cluster of 3.$theirs: use a machine with the distribution of the other hosts," \
+      "and erase this one, which has the cluster's keys by now"
 }
 
 # join_etcd STEP

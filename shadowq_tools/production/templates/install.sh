@@ -45,6 +45,7 @@ wait_for() {
       check_ports running manager node etcd etcd-peers >&2 || true
     fi
     ((SECONDS - start < WAIT_S)) || fail "gave up waiting for $1: ${output##*$'\n'}: $REMEDY, and deploy again"
+    [ -e install.sh ] || exit 1 # Ctrl-C does not reach this host, but the next deployment has replaced these files
     sleep 1
   done
 }
@@ -83,6 +84,7 @@ case ${1:-} in
     check_host
     install_programs
     check_files "$RELEASE" needed
+    check_rollback
     use_release
     install_files
     install_backups

@@ -23,7 +23,7 @@ packages() {
 install_programs() {
   if [ ! -x /usr/local/bin/etcd ]; then
     step "installing etcd" "check that systemd runs"
-    systemctl --quiet mask etcd # the package would start an etcd without TLS
+    systemctl --quiet mask etcd 2>/dev/null # the package would start an etcd without TLS
     packages etcd-server etcd-client python3-venv curl
     ln -sf /usr/bin/etcd /usr/local/bin/etcd
   fi
@@ -48,6 +48,18 @@ install_release() {
   echo "$requirement" >requirements.txt
   put root 644 "$RELEASE/source" "$WHEEL" constraints.txt requirements.txt
   /usr/local/sbin/shadowq-build-release "$RELEASE" 2>&1 | sed -u "s/^/$HOST: /" >&2
+}
+
+# A cluster that does not answer cannot say, and must not keep a bad release from being undone.
+check_rollback() {
+  local ours theirs
+  is_member && [ ! "$RELEASE" -ef /opt/shadowq ] || return 0
+  theirs=$(admin upgrade --json 2>/dev/null) || true
+  [ -n "$theirs" ] || return 0
+  theirs=$("$RELEASE/bin/python" -c 'import json, sys; print(json.load(sys.stdin)["version"])' <<<"$theirs")
+  ours=$("$RELEASE/bin/python" -c 'from shadowq.protocol.versions import NEWEST; print(NEWEST)')
+  ((ours >= theirs)) ||
+    fail "the cluster is at version $theirs, which $WHEEL cannot read: give shadowq init the former --package and options"
 }
 
 use_release() {

@@ -43,7 +43,8 @@ log_in() {
   printed=$(remote "$1" true </dev/null) || status=$?
   if [ $status != 0 ]; then
     printed=${printed//$'\n'/ }
-    report "$1" "logging in" "${printed:+it answers \"$printed\". }Make ssh ${LOGINS[$1]} work or, $rename"
+    report "$1" "logging in" "${printed:+it answers \"$printed\". }Make ssh ${LOGINS[$1]} work or, $rename." \
+      'If it is lost, see "Replace or add a host" in docs/init.md'
     return 1
   elif [ -n "$printed" ]; then
     report "$1" "logging in" "the login scripts of ${LOGINS[$1]} print text: silence them for commands without a terminal"

@@ -123,14 +123,17 @@ def test_after_lost_messages_nothing_is_pruned_and_no_backup_is_good(site: Site)
 
 
 def test_access_that_went_with_etcd_is_not_displaced_but_revoked_access_is(site: Site) -> None:
-    ann, bob = (Access(operators={name: OperatorRecord("look", "0" * 64)}) for name in ("ann", "bob"))
-    site.access = ann
     site.round()
-    site.record, site.access = {}, bob
+    snapshot = dict(site.record)
+    site.access = Access(operators=dict.fromkeys(("ann", "bob"), OperatorRecord("look", "0" * 64)))
+    site.round()
+    del site.access.operators["bob"]
+    for site.record in ({}, snapshot, snapshot):
+        assert "lacks 1 of the access keys and operators of backup 2" in site.round().warnings[0]
+    site.record["restored_ms"] = site.place.repository.manifest(2).unix_ms
     for _ in range(2):
-        assert "lacks the access keys and operators of backup 1" in site.round().warnings[0]
-    for site.access in (ann, Access()):
         assert site.round().warnings == []
+        site.access = Access()
 
 
 def test_a_host_that_cannot_write_says_so(site: Site) -> None:

@@ -267,7 +267,7 @@ def test_only_a_new_cluster_opens_ports_unasked(make_old) -> None:
     assert listeners() == {"grpc-listen"}
     (LIVE / "manager.toml").write_text('grpc-listen = "0.0.0.0:1234"')
     init()
-    assert "q1.test:1234 q2.test:1234" in variable(LIVE / "cluster.env", "PLACES")
+    assert "https://q1.test:1234,https://q2.test:1234" in variable(LIVE / "cluster.env", "PLACES")
 
 
 def test_browsers_get_a_certificate_that_safari_accepts() -> None:
