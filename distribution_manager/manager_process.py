@@ -213,9 +213,9 @@ class Manager:
                 self._tasks.start(feed_watchdog(systemd, self._has_twin))
 
     def _has_twin(self) -> bool:
-        """If so, a hang must end in a kill: the port would go on taking connections, and probes could miss that."""
-        here = self.config.region, self.config.endpoint
-        return sum((one.region, one.endpoint) == here for one in self.driver.directory.managers.values()) > 1
+        """Whether another manager may share the port. If so, a hang must end in a kill, because probes can miss it."""
+        name, region = self.config.name, self.config.region
+        return any(one.region == region and one.manager != name for one in self.driver.directory.managers.values())
 
     async def _check_keys(self) -> None:
         """Raises ConfigError. Without etcd the start goes on, and the check comes with etcd's first answer."""
@@ -234,8 +234,12 @@ class Manager:
             self.clients.turn_away(on=bool(event.cut_off))
 
     async def _take_clients_when_ready(self) -> None:
-        """No load balancer can keep clients away from one of the managers that share a port."""
-        while self.health.not_ready():  # noqa: ASYNC110 - it follows from many things
+        """No load balancer can keep clients away from one of the managers that share a port.
+
+        A lone one does not wait: it serves the queues that it can, and tells other clients why it cannot.
+        """
+        health, directory = self.health, self.driver.directory
+        while health.stopping or not directory.synchronized or (health.not_ready() and self._has_twin()):  # noqa: ASYNC110
             await asyncio.sleep(RELEASE_POLL_SECONDS)
         self._client_listener.start(BACKLOG)
         if self.config.grpc_listen is not None:

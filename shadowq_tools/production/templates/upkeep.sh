@@ -50,7 +50,7 @@ install_backups() {
   systemctl daemon-reload
   if [[ $BACKUPS == /* ]] && ! runuser -u shadowq-backups -- test -w "$BACKUPS"; then
     step "setting up backups" "make $BACKUPS a directory that the user id $BACKUP_UID owns"
-    [ "$(stat -c %u "$BACKUPS" 2>/dev/null)" != "$(id -u shadowq-backups)" ] ||
+    [ "$(stat -c %U "$BACKUPS" 2>/dev/null)" != shadowq-backups ] ||
       fail "its owner cannot write to $BACKUPS: mount it read-write"
     ! has_files "$BACKUPS/" || fail "$BACKUPS has files of another user: name a new directory, or $REMEDY, with all files"
     install -d -m 700 "$BACKUPS"
