@@ -135,7 +135,7 @@ def test_every_command_for_a_running_cluster_takes_every_cluster() -> None:
     local = {"up", "add", "remove", "down", "restart", "kill", "freeze", "resume"}
     own = {"init", "dev", "worker", "node", "manager", "proxy", "migrate", "context", "completion"}
     on_files = {f"shadowq drill {action}" for action in ("scenarios", "verify", "repair")}
-    on_files |= {f"shadowq backup {action}" for action in ("list", "check", "prune")}
+    on_files |= {f"shadowq backup {action}" for action in ("list", "check", "prune", "etcd-snapshot")}
     for name, command in _commands(program.build_parser()):
         if name not in local | own and command.prog not in on_files:
             assert "--context" in command.format_help(), command.prog

@@ -155,8 +155,12 @@ def test_removing_a_region() -> None:
 
 @pytest.mark.medium
 def test_the_commands_of_the_page_on_joining_parse() -> None:
-    page = (Path(__file__).parents[4] / "docs" / "joining.md").read_text()
+    page = (Path(__file__).parents[4] / "docs" / "joining.md").read_text().replace("\\\n", "")
     commands = [shlex.split(line, comments=True)[1:] for line in page.splitlines() if line.startswith("shadowq ")]
+    by_hand, commands = commands[:5], commands[5:]
+    assert parse_arguments(by_hand.pop(1)[1:]).region == "eu-west-1"
+    for command in by_hand:
+        program.build_parser().parse_args(command)
     named = ["node", "manager", "evacuate", "forget", "up", "latency", "drill", "recover", "restart"]
     assert list(dict.fromkeys(command[0] for command in commands)) == named
     for command in commands[2:]:
