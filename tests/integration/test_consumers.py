@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 import socket
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -113,8 +114,9 @@ def test_doctor_points_to_dead_letters_that_are_no_finding(sqs: Any, run: Any) -
 def test_findings_come_and_go(sqs: Any, run: Any) -> None:
     queue, delayed = Queue(sqs), Queue(sqs, DelaySeconds=900)
     delayed.send("later")
+    sent_s = time.monotonic()
     queue.send_batch(*[entry("x")] * 3)
-    assert kinds(run, queue) == []
+    assert kinds(run, queue) == [] or time.monotonic() - sent_s >= ABSENT_S  # A busy machine may ask that late.
     wait_for(lambda: kinds(run, queue) == ["no-consumer"], WAIT_S)
     assert kinds(run, delayed) == []
 
