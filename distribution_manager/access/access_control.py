@@ -21,6 +21,7 @@ from distribution_manager.access.policy_conditions import Context, PolicyError, 
 from distribution_manager.access.principals import Principal
 from distribution_manager.core.cluster.records import QueueMetadata
 from shadowq.protocol.errors import RejectedError
+from shadowq.protocol.topics import TOPIC_PREFIX
 from shadowq.protocol.versions import WIDER_POLICIES
 from shadowq.text.quoting import excerpt
 
@@ -58,6 +59,29 @@ class AccessControl:
     def queue_arn(self, name: str) -> str:
         """The name by which policies call a queue."""
         return f"arn:aws:sqs:{self.region}:{self.account}:{name}"
+
+    def topic_arn(self, name: str) -> str:
+        """``name``: with TOPIC_PREFIX."""
+        return f"arn:aws:sns:{self.region}:{self.account}:{name.removeprefix(TOPIC_PREFIX)}"
+
+    def check_subscriber(
+        self,
+        principal: Principal,
+        topic_name: str,
+        queue_name: str,
+        queue: QueueMetadata | None,
+        conditions: Mapping[str, str],
+    ) -> bool:
+        """Raises AccessDeniedError unless the principal may let the topic write to the queue.
+
+        Returns whether only the queue's policy consents to that.
+        """
+        self.check(principal, "SendMessage", queue_name, queue, conditions)
+        return False
+
+    def lets_in(self, topic_name: str, queue: QueueMetadata, *, by_policy: bool) -> bool:
+        """Whether the queue still takes the topic's messages. ``by_policy``: see ``check_subscriber``."""
+        return not by_policy
 
     def check(
         self,

@@ -61,7 +61,7 @@ from distribution_manager.core.sharding.send_routing import SendRouter, may_refu
 from distribution_manager.core.sharding.shard_placement import Planner
 from distribution_manager.core.upgrade import Upgrade
 from shadowq.now import Now
-from shadowq.protocol.commands import UNNUMBERED, Command, Receive, Send, ShardKey, Submit
+from shadowq.protocol.commands import UNNUMBERED, Command, Publish, Receive, Send, ShardKey, Submit
 
 STAGED_SHARDS_MIN = 8
 """So many make their entries in one loop, and send them in another. Short loops take less CPU time."""
@@ -311,7 +311,7 @@ class ManagerCore:
         ``answered`` is called when the outcome is known or given up. ``key``: the client's access key id.
         A send to a standard queue is addressed to its home shard. A nearer shard may take it.
         """
-        if type(command) is not Send and type(command) is not Submit:
+        if type(command) is not Send and type(command) is not Submit and type(command) is not Publish:
             self.router.send(shard, command, answered, key=key, origin=origin)
         elif command.attempt > 1:
             self._near_shards.retry(shard, command, answered, key, origin)

@@ -100,6 +100,22 @@ class InvalidTagError(RejectedError):
     """A tag is invalid, or there are too many."""
 
 
+class NoSuchSubscriptionError(RejectedError):
+    """The topic has no subscription with this id."""
+
+
+class SubscriptionDiffersError(RejectedError):
+    """The queue has subscribed to the topic already, with other attributes."""
+
+
+class TooManySubscriptionsError(RejectedError):
+    """A topic has SUBSCRIPTIONS_MAX at most."""
+
+
+class CopiesWaitError(RejectedError):
+    """The topic cannot be deleted yet: that would lose acknowledged messages."""
+
+
 class OperationRefusedError(RejectedError):
     """The queue refused the whole operation, and nothing has changed."""
 

@@ -19,8 +19,9 @@ from distribution_manager.access.access_control import AccessControl
 from distribution_manager.access.principals import INTERNAL, Principal
 from distribution_manager.access.rate_limits import ThrottledError
 from distribution_manager.coordination.interface import Coordination
-from distribution_manager.core.cluster.records import QueueMetadata, number_of
+from distribution_manager.core.cluster.records import QueueMetadata, meta_key, number_of
 from distribution_manager.core.metadata import idempotent_changes
+from distribution_manager.core.queue_config.queue_attributes import decode_queue
 from distribution_manager.core.queue_config.shard_layout import live_shards_with, places_by_shard, shard_of_group
 from distribution_manager.core.queue_config.task_attributes import STATUS_RETENTION
 from distribution_manager.core.resend_detector import ResendDetector
@@ -67,6 +68,9 @@ from shadowq.protocol.commands import (
     Describe,
     Items,
     OutboxMessage,
+    Outdated,
+    Publish,
+    Published,
     Purge,
     Recall,
     Receive,
@@ -149,8 +153,19 @@ class MessageCalls(QueueFinder):
 
         command = self._send_command(Send, queue, messages, invocation)
         if principal.send_quota is not None:
-            _charge(principal, messages)
+            charge(principal, messages)
         return self.driver.submit(queue.home, command, principal.access_key_id).then(sent)
+
+    async def publish(
+        self, topic: QueueMetadata, messages: list[Published], principal: Principal, invocation: Invocation
+    ) -> SendOutcomes | QueueMetadata:
+        """For valid messages, whose recipients were chosen by this record. A newer record means: choose again."""
+        calls, attempt = NO_INVOCATION if topic.fifo else invocation
+        command = Publish(messages, topic.version, calls=calls, attempt=attempt)
+        session, counter, result = await self.execute(topic, topic.home, command, principal)
+        if isinstance(result, Outdated):
+            return decode_queue(meta_key(topic.queue_id), result.record)
+        return sent_messages(session, counter, len(messages), result, topic.home, fifo=topic.fifo)
 
     def _send_command(
         self, kind: type[Send], queue: QueueMetadata, messages: list[Content], invocation: Invocation
@@ -182,7 +197,7 @@ class MessageCalls(QueueFinder):
             command = Submit if any(content.task for content in valid) else Send
         if any(errors):
             valid = [message for message, error in zip(valid, errors, strict=True) if error is None]
-        _charge(principal, valid)
+        charge(principal, valid)
         try:
             if queue.shards > 1 and queue.fifo:
                 sent = await self._send_by_group(queue, command(valid), principal)
@@ -190,7 +205,7 @@ class MessageCalls(QueueFinder):
                 whole = self._send_command(command, queue, valid, invocation)
                 sent = await self._send_valid(queue, whole, [error is not None for error in errors], principal)
         except NoSuchQueueError:
-            return await self.send(await self._successor(queue), messages, principal, conditions, invocation)
+            return await self.send(await self.successor(queue), messages, principal, conditions, invocation)
         if len(sent) == len(messages):
             pairs = zip(sent, errors, strict=True)
             return [(error or one) if one is RefusalReason.SKIPPED else one for one, error in pairs]
@@ -594,7 +609,7 @@ class MessageCalls(QueueFinder):
             await together(self.execute(queue, shard, command, principal) for shard in others)
             await self.execute(queue, home, command, principal)
         except NoSuchQueueError:
-            return await self.purge(await self._successor(queue), principal, invocation)
+            return await self.purge(await self.successor(queue), principal, invocation)
         if command.call and not idempotent_changes.is_bound(command.call, self._directory.done_calls.values()):
             self._unrecorded_purges.append(command.call)
         return queue
@@ -634,7 +649,7 @@ class MessageCalls(QueueFinder):
         await self.execute(queue, shard_of_group(queue, content.group_id), command, INTERNAL)
 
 
-def _charge(principal: Principal, messages: list[Content]) -> None:
+def charge(principal: Principal, messages: Sequence[Content]) -> None:
     """Raises ThrottledError past the key's quota."""
     quota = principal.send_quota
     if quota is not None and messages and not quota.take(time.monotonic(), sum(map(content_bytes, messages))):

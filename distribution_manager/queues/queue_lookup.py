@@ -14,7 +14,8 @@ from distribution_manager.core.queue_config.queue_attributes import redrive_poli
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.queues.errors import InvalidQueueNameError, NoSuchQueueError, QueueUnavailableError
 from distribution_manager.queues.shard_calls import ShardCalls
-from distribution_manager.queues.text_validation import is_queue_name
+from distribution_manager.queues.text_validation import is_queue_name, is_topic_name
+from shadowq.protocol.topics import TOPIC_PREFIX, is_topic
 
 LOOK_UPS_PER_SECOND_MAX = 200
 """How often a name that this manager's copy of etcd lacks is looked up there. Beyond that, a current copy decides."""
@@ -43,7 +44,7 @@ class QueueFinder(ShardCalls):
         self, name: str, action: str, principal: Principal, conditions: Mapping[str, str]
     ) -> QueueMetadata | None:
         """As ``open_queue``, without waiting. None: this manager's copy of etcd lacks the name."""
-        queue = self._directory.queue(name)
+        queue = self._known_queue(name)
         if queue is not None:
             self.access.check(principal, action, name, queue, conditions)
         return queue
@@ -55,7 +56,7 @@ class QueueFinder(ShardCalls):
 
         Raises InvalidQueueNameError; AccessDeniedError, whether or not the queue exists; NoSuchQueueError.
         """
-        queue = self._directory.queue(name)
+        queue = self._known_queue(name)
         if queue is None:
             if not is_queue_name(name):
                 raise InvalidQueueNameError(name)
@@ -77,8 +78,18 @@ class QueueFinder(ShardCalls):
 
     async def find_queue(self, name: str) -> QueueMetadata | None:
         """The queue of that name, without a check of permissions: for queues that a request only refers to."""
-        queue = self._directory.queue(name)
+        queue = self._known_queue(name)
         return await self._look_up_queue(name) if queue is None and is_queue_name(name) else queue
+
+    def _known_queue(self, name: str) -> QueueMetadata | None:
+        """No client can name a topic where a queue is expected."""
+        return None if is_topic(name) else self._directory.queue(name)
+
+    async def find_topic(self, name: str) -> QueueMetadata | None:
+        """``name``: with TOPIC_PREFIX."""
+        if not (is_topic(name) and is_topic_name(name.removeprefix(TOPIC_PREFIX))):
+            return None
+        return self._directory.queue(name) or await self._look_up_queue(name)
 
     async def existing_queue(self, name: str) -> QueueMetadata:
         """Like ``find_queue``, but raises NoSuchQueueError."""
@@ -127,9 +138,9 @@ class QueueFinder(ShardCalls):
         return sorted({node.region for node in self._directory.nodes.values()})
 
     async def _at_successor(self, queue: QueueMetadata, again: Callable[[QueueMetadata], Awaitable[T]]) -> T:
-        return await again(await self._successor(queue))
+        return await again(await self.successor(queue))
 
-    async def _successor(self, queue: QueueMetadata) -> QueueMetadata:
+    async def successor(self, queue: QueueMetadata) -> QueueMetadata:
         """The queue that now has the name of a deleted queue. This manager's copy of etcd may still have the old one.
 
         Raises NoSuchQueueError if there is none.

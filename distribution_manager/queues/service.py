@@ -16,7 +16,7 @@ from contextlib import suppress
 from uuid import UUID
 
 from distribution_manager.access.policy_conditions import PolicyError
-from distribution_manager.access.principals import Principal
+from distribution_manager.access.principals import INTERNAL, Principal
 from distribution_manager.core.cluster.records import QueueMetadata, shard_record_key
 from distribution_manager.core.cluster.transactions import Remove, Transaction
 from distribution_manager.core.metadata import idempotent_changes, queue_transactions, redrive_tasks
@@ -97,6 +97,12 @@ class QueueService(MessageCalls):
         check_tags(tags)
         self.check_may_tag(name, None, tags, asker)
         given = check_attributes(attributes, fifo=name.endswith(".fifo"))
+        return await self.create_checked(name, given, tags, asker, invocation)
+
+    async def create_checked(
+        self, name: str, given: Mapping[str, str], tags: Mapping[str, str], asker: Asker | None, invocation: Invocation
+    ) -> QueueMetadata:
+        """As ``create_queue``, for a queue or a topic whose name, single attributes and tags are valid."""
         given = {key: value for key, value in given.items() if value or key == PAUSED}
         given = attributes_in(tags) | given
         pause = implied_by_pause(given, asker and asker[0], self.unix_ms, self._cluster.version)
@@ -104,7 +110,7 @@ class QueueService(MessageCalls):
         wanted_attributes = {key: value for key, value in (given | pause).items() if value}
         check_throughput(wanted_attributes)
         self._check_upgraded_for(wanted_attributes)
-        self._check_policy(name, wanted_attributes.get("Policy"))
+        self.check_policy(name, wanted_attributes.get("Policy"))
         given_factor = wanted_attributes.pop(SHADOW_FACTOR, None)
         shadow_factor = None if given_factor is None else int(given_factor)
         allowed_regions = region_names(wanted_attributes.get(ALLOWED_REGIONS, ""))
@@ -175,7 +181,7 @@ class QueueService(MessageCalls):
             if attributes.get(name) and self._cluster.version < versions.SHARDED_QUEUES:
                 raise InvalidAttributeError(name, NEEDS_UPGRADE)
 
-    def _check_policy(self, name: str, policy: str | None) -> None:
+    def check_policy(self, name: str, policy: str | None) -> None:
         if not policy:
             return
         queue = self._directory.queue(name)
@@ -230,7 +236,7 @@ class QueueService(MessageCalls):
         if attributes:
             check_throughput({**queue.attributes, **changes})
         self._check_upgraded_for(changes)
-        self._check_policy(queue.name, changes.get("Policy"))
+        self.check_policy(queue.name, changes.get("Policy"))
         await self._task_checks.attributes(queue.name, queue.attributes, changes, asker)
         await self._check_dead_letter_queue(queue.name, given.get("RedrivePolicy", ""))
         if given.keys() & {SHADOW_FACTOR, *PLACES}:
@@ -270,7 +276,7 @@ class QueueService(MessageCalls):
         try:
             after = await self._etcd.run(lambda: idempotent_changes.once(call, change()))
         except DoneAlreadyError:  # that attempt may not have reached the shards
-            after = await self._read_again(queue)
+            after = await self.read_again(queue)
         else:
             if changes.keys() & PAUSE_SETTINGS:
                 pause = pause_of(after.attributes, now_ms)
@@ -279,6 +285,18 @@ class QueueService(MessageCalls):
             commands = configure_commands(after, self._cluster.version)
             await together(self.execute(after, shard, one, principal) for shard, one in commands.items())
         return after
+
+    async def edit_record(self, queue: QueueMetadata, edit: Callable[[QueueMetadata], QueueMetadata]) -> None:
+        """Replaces the record with what ``edit`` makes of its newest version. In force when this returns.
+
+        ``edit`` may be called several times. If it changes nothing, another call may have made the same change, which
+        is not in force yet.
+        """
+        logged, now_ms = await self._logged_version(queue), self.driver.now().clock_ms
+        after = await self._etcd.run(lambda: queue_transactions.edit_queue(queue.queue_id, edit, now_ms, logged))
+        if after.version > logged:
+            commands = configure_commands(after, self._cluster.version)
+            await together(self.execute(after, shard, one, INTERNAL) for shard, one in commands.items())
 
     async def _logged_version(self, queue: QueueMetadata) -> int:
         """The version of the queue's record that its replicas work by. etcd has an older one only after a restore.
@@ -325,7 +343,7 @@ class QueueService(MessageCalls):
         with suppress(NoQuorumError):
             await self.execute(queue, queue.home, Seal(), principal)
             await self._seal_further_shards(queue, principal)  # at once: etcd may be down
-            queue = await self._read_again(queue)  # from now on, no other shard is opened
+            queue = await self.read_again(queue)  # from now on, no other shard is opened
             await self._seal_further_shards(queue, principal)
         now_ms = self.driver.now().clock_ms
         attempts = 0

@@ -46,7 +46,7 @@ class ShardCalls:
         """The queue as etcd has it now, not as this manager remembers it. Costs a round trip."""
         return await self._etcd.run(lambda: queue_transactions.look_up(name))
 
-    async def _read_again(self, queue: QueueMetadata) -> QueueMetadata:
+    async def read_again(self, queue: QueueMetadata) -> QueueMetadata:
         found = await self.read_queue(queue.name)
         if found is None or found.queue_id != queue.queue_id:
             raise NoSuchQueueError(queue.name)

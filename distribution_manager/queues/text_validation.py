@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX
+from shadowq.protocol.topics import TOPIC_NAME_CHARACTERS_MAX
 
 find_invalid_character = re.compile("[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]").search
 """Finds characters that XML 1.0 cannot have. SQS refuses them, because one of its protocols answers in XML."""
@@ -39,6 +40,11 @@ def is_name(text: str, characters_max: int) -> bool:
     if not 0 < len(text) <= characters_max or not text.isascii():
         return False
     return text.isalnum() or (rest := text.replace("-", "").replace("_", "")) == "" or rest.isalnum()
+
+
+def is_topic_name(name: str) -> bool:
+    """As SNS's clients know it: see protocol/topics.py. The suffix ``.fifo`` counts towards the limit."""
+    return len(name) <= TOPIC_NAME_CHARACTERS_MAX and is_name(name.removesuffix(".fifo"), TOPIC_NAME_CHARACTERS_MAX)
 
 
 def is_queue_name(name: str) -> bool:

@@ -18,8 +18,11 @@ from shadowq.protocol.commands import (
     Entry,
     Exported,
     Items,
+    Outdated,
     Readiness,
     Recalled,
+    Refusal,
+    Refused,
     Result,
     Statuses,
 )
@@ -110,5 +113,7 @@ def _compact(result: Result) -> OperationOutcome:
         return Items([None] * len(result.found))
     if isinstance(result, Recalled | Bars):
         return Items([])
+    if isinstance(result, Outdated):
+        return Refused(Refusal.OUTDATED)
     assert not isinstance(result, Readiness), "only owners answer so"
     return result

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from shadow_nodes.core.machine.backlog.stored_content import size_of
-from shadowq.protocol.commands import Batch, Exported, OutboxMessage, Result, Statuses, weight_bytes
+from shadowq.protocol.commands import Batch, Exported, OutboxMessage, Outdated, Result, Statuses, weight_bytes
 from shadowq.protocol.limits import ENTRY_BYTES_MAX, MESSAGE_WEIGHT_BYTES
 from shadowq.protocol.tasks import Status, failures_bytes
 
@@ -22,7 +22,7 @@ def result_bytes(result: Result | None) -> int:
         return sum(_status_bytes(one) for one in result.found if one is not None)
     if isinstance(result, Exported):
         return weight_bytes([one.content for one in result.messages])
-    return 0
+    return len(result.record) if isinstance(result, Outdated) else 0
 
 
 def _status_bytes(status: Status) -> int:

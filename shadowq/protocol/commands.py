@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import enum
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Literal
 
 import msgspec
@@ -111,7 +111,7 @@ class Content(Value, frozen=True):
     task: TaskOptions | None = None
 
 
-def weight_bytes(contents: list[Content]) -> int:
+def weight_bytes(contents: Sequence[Content]) -> int:
     """What these messages count against the bounds on entries and results. A character counts as one byte."""
     size_bytes = 0
     for content in contents:
@@ -134,6 +134,32 @@ def total_memory_bytes(contents: list[Content]) -> int:
     return size_bytes
 
 
+class Recipient(Value, frozen=True):
+    """A queue that gets a copy. ``subscription``: its id, if the copy comes in an envelope (topics.py).
+
+    ``fallback``: the queue that gets the copy if this one does not exist.
+    """
+
+    queue: str
+    subscription: str = ""
+    fallback: str = ""
+
+
+class Heading(Value, frozen=True):
+    """What an envelope says besides the message. ``sequence_number``: only in a FIFO topic's outbox."""
+
+    topic_arn: str
+    subject: str = ""
+    sequence_number: int = 0
+
+
+class Published(Content, frozen=True, kw_only=True):
+    """A message for a topic. The publisher's manager has chosen its recipients by their filters."""
+
+    recipients: tuple[Recipient, ...]
+    heading: Heading
+
+
 class OutboxMessage(Value, frozen=True):
     """A message on its way to another queue: a dead letter, a message being redriven, or a copy.
 
@@ -142,7 +168,7 @@ class OutboxMessage(Value, frozen=True):
     """
 
     number: int
-    """Its place in the source shard's outbox: consecutive from 1, never reused."""
+    """Its place in the source shard's outbox. Numbers rise, and are never reused."""
     message_id: tuple[int, int, int]
     """(session, counter, index) of the send that created it."""
     content: Content
@@ -161,6 +187,9 @@ class OutboxMessage(Value, frozen=True):
     """It was made for the target, and is dropped if there is none. It counts as ``redriven``, but keeps its id."""
     resumes: bool = False
     """Only in an Accept, since version 5: it keeps its id, since its target or its source keeps statuses."""
+    recipients: tuple[Recipient, ...] = ()
+    """Only in an outbox, since version 5: instead of a target, each of these gets a copy."""
+    heading: Heading | None = None
 
     def id_at_target(self, session: int, counter: int, place: int) -> tuple[int, int, int]:
         """Its message id in the target queue, where this operation's Accept has it at index ``place``."""
@@ -272,6 +301,16 @@ class TaskOffer(Submit, frozen=True, tag=53):
     """A Submit that may be refused like an Offer. Since version 3."""
 
     may_evict: bool = False
+
+
+class Publish(Send, frozen=True, tag=65):
+    """A Send to a topic. ``version``: of the topic's record, by which the recipients were chosen. Since version 5.
+
+    If the log has a newer record, nothing is stored, and the result is Outdated.
+    """
+
+    messages: list[Published]  # type: ignore[assignment]
+    version: int = 0
 
 
 class Watch(Value, frozen=True, tag=51):
@@ -389,12 +428,15 @@ class Settle(Value, frozen=True, tag=11):
 
     ``instead``, since version 3: the queue ``missing`` does not exist. Its messages among them, except copies, go to
     the end of the outbox with this target. They need new numbers, since that queue may have accepted higher ones.
+    ``lanes``, since version 5: instead of ``through``, a number for each of some targets. The others' messages stay.
+    Copies for ``missing`` go to their fallbacks.
     """
 
     through: int
     causes: tuple[Cause, ...] = ()
     missing: str = ""
     instead: str = ""
+    lanes: dict[str, int] = {}
 
 
 class Forget(Value, frozen=True, tag=60):
@@ -542,6 +584,7 @@ Command = (
     | Submit
     | Offer
     | TaskOffer
+    | Publish
     | Watch
     | Cancel
     | Describe
@@ -688,6 +731,8 @@ class Refusal(enum.IntEnum):
     """The client has retried this call, and the retry was here first."""
     SKIPPED = 61
     """The entry was invalid when another attempt stored the rest of its batch. Since version 4."""
+    OUTDATED = 62
+    """Only for people who read the log: the result was Outdated."""
 
 
 class Refused(Value, frozen=True, tag=20):
@@ -704,6 +749,12 @@ class Sent(Value, frozen=True, tag=21):
     """
 
     messages: list[tuple[int, tuple[int, int, int]] | Refusal]
+
+
+class Outdated(Value, frozen=True, tag=66):
+    """A Publish has changed nothing. ``record``: the topic's newest, so that the next attempt needs no etcd."""
+
+    record: bytes
 
 
 class Received(Value, frozen=True):
@@ -794,9 +845,23 @@ class Readiness(Value, frozen=True, tag=52):
     rate: float
 
 
-Result = Readiness | Refused | Sent | Batch | Items | Redriven | Statuses | Exported | Reached | Recalled | Bars
+Result = (
+    Readiness | Refused | Sent | Batch | Items | Redriven | Statuses | Exported | Reached | Recalled | Bars | Outdated
+)
 """None means plain success: Open, Configure, Purge, Tick, Seal, Accept, Settle, Note, Upgrade, a standard queue's Send,
 and a Delete or ChangeVisibility without refusals."""
+
+
+class LaneTotals(Value, frozen=True):
+    """Of an outbox: the number of its first message, that of the next one, and the size of the contents.
+
+    ``copied``: how many of its messages wait for subscribers. Each counts once, however many those are.
+    """
+
+    first: int
+    next: int
+    size_bytes: int
+    copied: int
 
 
 class Summary(Value, frozen=True):
@@ -844,6 +909,13 @@ class Summary(Value, frozen=True):
     """ListBars may find some. Release 0.3 says so only with a layout."""
     paused: bool = False
     """Then no message is ready, and no send makes one so."""
+    lanes: LaneTotals | None = None
+    """Since version 5, while the outbox has messages."""
+
+    @property
+    def moving(self) -> int:
+        """The messages in the outbox, without those that wait for subscribers."""
+        return self.outbox - (0 if self.lanes is None else self.lanes.copied)
 
     @property
     def blocked(self) -> int:

@@ -140,6 +140,10 @@ EXCLUSIVE_KEYS = 5
 The unique key of a schedule may be any text."""
 PAUSES = 5
 """A queue can be paused (Settings.pause). A client's change of settings brings the queue's record into the log."""
+OUTBOX_LANES = 5
+"""Each target of an outbox has a lane of its own, and all copies of a message share one row (machine/outbox.py)."""
+TOPICS = 5
+"""There are topics (topics.py, Publish), and grants for them."""
 
 
 class WrongReleaseError(ProtocolError):

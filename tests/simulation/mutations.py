@@ -464,7 +464,7 @@ MUTATIONS = (
     Mutation(
         "a lock of unknown outcome counts as taken",
         f"{MANAGER}/shard/takeover.py",
-        "        if outcome is None:\n            self._read_again()\n            return\n        self._refused(",
+        "        if outcome is None:\n            self.read_again()\n            return\n        self._refused(",
         "        if outcome is None:\n"
         "            self.record = wanted\n            self._begin_fence()\n            return\n"
         "        self._refused(",
@@ -472,7 +472,7 @@ MUTATIONS = (
     Mutation(
         "a lock of unknown outcome counts as taken, and fence accepts the same epoch of another attempt",
         f"{MANAGER}/shard/takeover.py",
-        "        if outcome is None:\n            self._read_again()\n            return\n        self._refused(",
+        "        if outcome is None:\n            self.read_again()\n            return\n        self._refused(",
         "        if outcome is None:\n"
         "            self.record = wanted\n            self._begin_fence()\n            return\n"
         "        self._refused(",

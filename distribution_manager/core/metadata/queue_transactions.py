@@ -154,15 +154,8 @@ def change_queue(
     ``check``: gets the record that is replaced, and the new one. If it raises, nothing is changed.
     Raises NoSuchQueueError, ChangedMeanwhileError, ShardConflictError, QueueBusyError.
     """
-    key = meta_key(queue_id)
-    outcome = yield Transaction([], [], [key])
-    for _ in range(CHANGE_ATTEMPTS_MAX):
-        item = outcome.found.get(key)
-        if item is None:
-            raise NoSuchQueueError(queue_id)
-        before = decode_queue(key, item.value)
-        if before.version < logged_version:
-            raise QueueBusyError(FORMER_RECORD.format(before.name))
+
+    def edit(before: QueueMetadata) -> QueueMetadata:
         for name, value in provided.items():
             if before.attributes.get(name) != value:
                 raise ChangedMeanwhileError(name)
@@ -178,6 +171,27 @@ def change_queue(
         check(before, after)
         if attributes and (reason := conflict(after)):
             raise ShardConflictError(reason)
+        return after
+
+    return edit_queue(queue_id, edit, now_ms, logged_version)
+
+
+def edit_queue(
+    queue_id: str, edit: Callable[[QueueMetadata], QueueMetadata], now_ms: int, logged_version: int
+) -> Generator[Transaction, Outcome, QueueMetadata]:
+    """Writes what ``edit`` makes of the newest record, if that differs. See ``change_queue``."""
+    key = meta_key(queue_id)
+    outcome = yield Transaction([], [], [key])
+    for _ in range(CHANGE_ATTEMPTS_MAX):
+        item = outcome.found.get(key)
+        if item is None:
+            raise NoSuchQueueError(queue_id)
+        before = decode_queue(key, item.value)
+        if before.version < logged_version:
+            raise QueueBusyError(FORMER_RECORD.format(before.name))
+        if (after := edit(before)) == before:
+            return before
+        after = msgspec.structs.replace(after, modified_ms=now_ms, version=before.version + 1)
         outcome = yield compare_and_swap(key, item.mod_revision, after)
         if outcome.succeeded:
             return after

@@ -16,6 +16,7 @@ from shadowq.protocol.commands import (
     Command,
     Delete,
     Describe,
+    Publish,
     Recall,
     Receive,
     Report,
@@ -43,6 +44,9 @@ def priority_of(command: Command | None) -> int:
 def size_of(command: Command | None) -> int:  # noqa: PLR0911 - a table
     """What it counts against windows and entries. 0: flow control does not hold it back."""
     if isinstance(command, Send):
+        if type(command) is Publish:
+            recipients = sum(len(one.recipients) for one in command.messages)
+            return weight_bytes(command.messages) + MESSAGE_WEIGHT_BYTES * recipients
         if type(command) is not Submit:
             return weight_bytes(command.messages)
         dependencies = sum(len(item.task.after) for item in command.messages if item.task)

@@ -44,6 +44,7 @@ from distribution_manager.core.queue_config.task_attributes import (
     tags_of,
     with_task_settings,
 )
+from distribution_manager.core.queue_config.topic_attributes import SUBSCRIPTION_PREFIX, subscriptions_of
 from shadowq.protocol import versions
 from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq.protocol.commands import NO_QUEUE_RECORD, Configure, Settings, ShardKey
@@ -73,7 +74,7 @@ PROMOTION_CPU_PERCENT = "PromotionCpuPercent"
 """The same for the processor load of the primary's node."""
 PROMOTION_DISK_FREE_PERCENT = "PromotionDiskFreePercent"
 """The same for the disk of the primary's node: the queue may move when less than this is free."""
-TAGS: Mapping[str, str] = {
+PLACEMENT_TAGS: Mapping[str, str] = {
     SHADOW_FACTOR_TAG: SHADOW_FACTOR,
     "shadowq:allowed-regions": ALLOWED_REGIONS,
     "shadowq:preferred-primary-region": PREFERRED_PRIMARY_REGION,
@@ -82,10 +83,8 @@ TAGS: Mapping[str, str] = {
     "shadowq:promotion-ack-latency-ms": PROMOTION_ACK_LATENCY_MS,
     "shadowq:promotion-cpu-percent": PROMOTION_CPU_PERCENT,
     "shadowq:promotion-disk-free-percent": PROMOTION_DISK_FREE_PERCENT,
-    **TASK_TAGS,
-    **SHARD_TAGS,
-    **tags_of(PAUSE_SETTINGS),
 }
+TAGS: Mapping[str, str] = {**PLACEMENT_TAGS, **TASK_TAGS, **SHARD_TAGS, **tags_of(PAUSE_SETTINGS)}
 """The attribute that each of ShadowQ's tags sets."""
 
 DEFAULTS: Mapping[str, str] = {
@@ -134,9 +133,8 @@ def decode_queue(key: str, value: bytes) -> QueueMetadata:
             raise unreadable(key, "QueueMetadata", f"{name} is not a number of at most {_digits_max(name)} digits")
         if name in _POLICIES and not _is_policy(name, text):
             raise unreadable(key, "QueueMetadata", f"{name} is not a valid policy")
-        if (name in PAUSE_TIMES and not is_time(text)) or (
-            is_task_attribute(name) and not _is_task_setting(name, text)
-        ):
+        is_structured = is_task_attribute(name) or name.startswith(SUBSCRIPTION_PREFIX)
+        if (name in PAUSE_TIMES and not is_time(text)) or (is_structured and not _can_be_read(name, text)):
             raise unreadable(key, "QueueMetadata", f"{name} has an invalid value")
     return metadata
 
@@ -150,8 +148,9 @@ def _digits_max(name: str) -> int:
     return len(str(SHARD_NUMBERS[name][1])) if name == SHARD_BYTES else _DIGITS_MAX
 
 
-def _is_task_setting(name: str, text: str) -> bool:
+def _can_be_read(name: str, text: str) -> bool:
     try:
+        subscriptions_of({name: text})
         with_task_settings(Settings(), {name: text})
         for schedule in schedules_of({name: text}).values():
             schedule.message(name, 0, fifo=False)

@@ -230,7 +230,7 @@ class Membership:
             return None
         now_ms = self._env.now.monotonic_ms
         if self._change is not None:
-            return self._read_again() if now_ms - self._asked_ms >= MEMBERSHIP_RETRY_MS else None
+            return self.read_again() if now_ms - self._asked_ms >= MEMBERSHIP_RETRY_MS else None
         if not self.recorded:
             return None
         self._settle()
@@ -357,7 +357,7 @@ class Membership:
         key = shard_record_key(self._shard)
         return Transaction([Compare(key, self.revision, self._value)], [Put(key, encode_record(wanted.record))], [key])
 
-    def _read_again(self) -> Transaction:
+    def read_again(self) -> Transaction:
         self._transacting = True
         self._asked_ms = self._env.now.monotonic_ms
         return Transaction([], [], [shard_record_key(self._shard)])

@@ -286,7 +286,7 @@ class Takeover:
             self._env.wake(self.shard, self._env.now.monotonic_ms)
             return
         if outcome is None:
-            self._read_again()
+            self.read_again()
             return
         self._refused(outcome.found.get(shard_record_key(self.shard)))
 
@@ -303,7 +303,7 @@ class Takeover:
             self._transacting = False
             self._won(*known)
 
-    def _read_again(self) -> None:
+    def read_again(self) -> None:
         """The outcome is unknown: the record says who has the lock. Even if it is ours, a new epoch is taken."""
         self._transacting = True
         self._asked_ms = self._env.now.monotonic_ms
@@ -502,7 +502,7 @@ class Takeover:
                 self._outbid_ms, self._outbids = self._env.now.monotonic_ms, self._outbids + 1
             self.step, self._rival = Step.LOCK, holder_of(message) or self._rival
             if not self._transacting:
-                self._read_again()
+                self.read_again()
         elif self.step is Step.FETCH:
             self._begin_fence()
 
@@ -562,7 +562,7 @@ class Takeover:
             self._retry_check(self._check)
         elif self.step is Step.LOCK:
             if self._record_changed() or not self._yields():
-                self._read_again()
+                self.read_again()
         elif self.step is Step.FENCE and self._is_claim_needless():
             self.step = Step.LOST
         elif self.step is Step.FENCE and self._has_quorum() and not self._links_missing():
@@ -571,7 +571,7 @@ class Takeover:
             self._claim_timed_out()
         elif self.step is Step.FENCE and self._record_changed():
             self.step = Step.LOCK
-            self._read_again()
+            self.read_again()
         elif self.step is Step.FENCE:
             self._asked_ms = self._env.now.monotonic_ms
             for replica in self.record.replicas:

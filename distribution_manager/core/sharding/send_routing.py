@@ -30,6 +30,7 @@ from shadowq.protocol.commands import (
     FINGERPRINT_BYTES,
     FIRST_ATTEMPT,
     Offer,
+    Publish,
     Refusal,
     Refused,
     Result,
@@ -70,7 +71,9 @@ def _unknown_open_shards(queue: QueueMetadata, home: Summary) -> list[ShardKey]:
     return [shard for shard in named if is_closed(queue, shard)]
 
 
-def _as_offer(command: Send, *, may_evict: bool) -> Offer | TaskOffer:
+def _as_offer(command: Send, *, may_evict: bool) -> Send:
+    if type(command) is Publish:  # a topic has one shard, and a Publish always waits for its result
+        return command
     kind = TaskOffer if type(command) is Submit else Offer
     return kind(command.messages, may_evict, calls=command.calls, attempt=command.attempt, skipped=command.skipped)
 

@@ -71,6 +71,8 @@ from shadowq.protocol.commands import (
     Open,
     Operation,
     OutboxMessage,
+    Outdated,
+    Publish,
     Purge,
     QueueRecord,
     Recall,
@@ -101,6 +103,7 @@ from shadowq.protocol.log_pages import OperationOutcome, Repeated, Taken
 from shadowq.protocol.node_messages import LOG_START, Consumption, Position
 from shadowq.protocol.prerelease import ATTEMPT as PRERELEASE_ATTEMPT
 
+_SENDS_SINCE = {Submit: versions.TASKS, TaskOffer: versions.TASKS, Publish: versions.TOPICS}
 _SEALED = Refused(Refusal.SEALED)
 _REPEATED = Repeated()
 _SESSION_PASSED = Refused(Refusal.SESSION_PASSED)
@@ -283,7 +286,7 @@ class Machine:
             self.extra_outcomes.append((command, Taken(skipped)))
         return None
 
-    def _execute(  # noqa: PLR0911, PLR0912 (one case per command, and nothing else)
+    def _execute(  # noqa: PLR0911, PLR0912, PLR0915 (one case per command, and nothing else)
         self, session: int, counter: int, command: Command
     ) -> Result | None:
         state = self._state
@@ -293,8 +296,10 @@ class Machine:
             return receiving.receive(state, command)
         match command:
             case Send():
-                if state.version < versions.TASKS and isinstance(command, Submit):
+                if state.version < _SENDS_SINCE.get(type(command), 0):
                     return Refused(Refusal.NOT_UPGRADED)
+                if type(command) is Publish and command.version < state.queue.version:
+                    return Outdated(state.queue.value)
                 if state.queue.closed and isinstance(command, Offer | TaskOffer):
                     return Refused(Refusal.CLOSED)
                 if state.settings.messages_max or state.settings.bytes_max:

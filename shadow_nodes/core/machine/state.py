@@ -42,6 +42,7 @@ from shadowq.protocol.commands import (
     Content,
     Exported,
     OutboxMessage,
+    Outdated,
     QueueRecord,
     ReplicaSet,
     Settings,
@@ -60,7 +61,7 @@ LEFTOVER_KEPT_MS_MAX = 24 * 3_600_000
 """A Tick that would free less than LEFTOVER_BYTES_MAX comes up to this much later, by another time for each shard. It
 costs as much as a send: thousands of queues that were used together would repeat that load when they are idle."""
 
-_MAY_BE_LARGE = frozenset({Bars, Exported, Statuses})
+_MAY_BE_LARGE = frozenset({Bars, Exported, Outdated, Statuses})
 
 NUMBERS_PER_MS = 1 << 10
 """More keys or outbox numbers than a queue can use in a millisecond, on average."""

@@ -21,6 +21,7 @@ from shadowq.protocol.commands import (
     Bars,
     Exported,
     Items,
+    Outdated,
     QueueRecord,
     Reached,
     Recalled,
@@ -212,7 +213,7 @@ class KeptBatch(Value, frozen=True, tag=30):
     until_ms: int = 0
 
 
-KeptResult = Refused | Sent | Items | Redriven | Statuses | Exported | Reached | Recalled | Bars | KeptBatch
+KeptResult = Refused | Sent | Items | Redriven | Statuses | Exported | Reached | Recalled | Bars | Outdated | KeptBatch
 
 
 class SessionRow(Value, frozen=True):

@@ -298,7 +298,7 @@ async def test_the_retry_of_an_interrupted_deletion_spares_a_new_queue(
     queues, call = manager.queues, b"c" * FINGERPRINT_BYTES
     manager.core.env.version = 4
     with monkeypatch.context() as patch:
-        patch.setattr(queues, "_read_again", is_down)
+        patch.setattr(queues, "read_again", is_down)
         with pytest.raises(QueueUnavailableError):
             await queues.delete_queue(queue, INTERNAL, (call, 1))
     await queues.delete_queue(queue, INTERNAL)  # as DeletionRecovery does

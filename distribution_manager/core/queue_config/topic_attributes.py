@@ -1,0 +1,51 @@
+"""What a topic's record holds: see shadowq/protocol/topics.py.
+
+Model: each subscription is one attribute, named after its queue. So a queue subscribes once, and subscriptions are
+wherever the record is: in etcd, in the topic's log and in backups. A FIFO topic has the deduplication attributes of a
+FIFO queue. SNS's other attributes of a topic are kept under their own names.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import msgspec
+
+SUBSCRIPTION_PREFIX = "Subscription."
+
+
+class Subscription(msgspec.Struct, frozen=True, omit_defaults=True):
+    """``id``: a UUID, the end of its ARN. ``endpoint``: the queue's ARN, as given. ``principal``: its maker's ARN.
+
+    ``filter_policy``: JSON, or "". ``scope``: SNS's FilterPolicyScope, or "" if none was given.
+    ``redrive_policy``: as given; ``fallback`` is the name of the queue in it.
+    ``by_policy``: its maker may not write to the queue. It lives on the consent of the queue's policy.
+    """
+
+    id: str
+    queue: str
+    endpoint: str
+    raw: bool = False
+    filter_policy: str = ""
+    scope: str = ""
+    redrive_policy: str = ""
+    fallback: str = ""
+    principal: str = ""
+    by_policy: bool = False
+
+    @property
+    def meaning(self) -> tuple[object, ...]:
+        """Equal for subscriptions that differ only in the spacing of their JSON, or by naming a default."""
+        filter_policy = msgspec.json.decode(self.filter_policy or "{}")
+        return self.raw, self.fallback, filter_policy, bool(filter_policy) and self.scope == "MessageBody"
+
+    def as_attribute(self) -> dict[str, str]:
+        return {SUBSCRIPTION_PREFIX + self.queue: msgspec.json.encode(self).decode()}
+
+
+decode_subscription = msgspec.json.Decoder(Subscription).decode
+
+
+def subscriptions_of(attributes: Mapping[str, str]) -> list[Subscription]:
+    """Sorted by their queues. Raises msgspec.MsgspecError for attributes that ``decode_queue`` has not read."""
+    return [decode_subscription(attributes[one]) for one in sorted(attributes) if one.startswith(SUBSCRIPTION_PREFIX)]

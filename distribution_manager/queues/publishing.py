@@ -1,0 +1,110 @@
+"""Publishing to a topic: which subscribers get a message.
+
+Model: the publisher's manager evaluates the filters, and the command names the recipients. So the state machine knows
+no filters, and a costly one cannot stall a replica. The manager's record of the topic may be old. Then the topic
+answers with its own, and the recipients are chosen again.
+Invariant: the recipients are those of a record that is no older than the one in the topic's log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from msgspec.structs import astuple
+
+from distribution_manager.core.cluster.records import QueueMetadata
+from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
+from distribution_manager.queues.errors import NoSuchQueueError, QueueUnavailableError
+from distribution_manager.queues.filter_policies import Candidate, FilterPolicy, read_filter_policy
+from distribution_manager.queues.message_calls import SendOutcomes, charge
+from distribution_manager.queues.message_validation import unpack_attributes
+from distribution_manager.queues.retry_headers import Invocation
+from distribution_manager.queues.service import QueueService
+from distribution_manager.queues.task_checks import Asker
+from shadowq.protocol.commands import Content, Heading, Published, Recipient
+
+CHOICES_MAX = 8
+"""How often one call chooses recipients, while the topic keeps changing."""
+
+Publication = tuple[Content, str]
+"""A message and its subject."""
+
+
+class _Route(NamedTuple):
+    recipient: Recipient
+    filter_policy: FilterPolicy | None
+    by_policy: bool
+
+
+class _Audience(NamedTuple):
+    """``listed``: the record in this manager's copy of etcd. ``topic``: the same, or a newer one from the log."""
+
+    listed: QueueMetadata
+    topic: QueueMetadata
+    routes: list[_Route]
+
+
+class Publisher:
+    def __init__(self, queues: QueueService) -> None:
+        self._queues = queues
+        self._directory = queues.driver.directory
+        self._audiences: dict[str, _Audience] = {}
+        """By the topic's id."""
+
+    async def publish(
+        self, topic: QueueMetadata, messages: Sequence[Publication], asker: Asker, invocation: Invocation
+    ) -> SendOutcomes:
+        """One outcome for each message. The front end has checked the messages, and has set their ``sender_id``.
+
+        Raises InvalidMessageError if the filters would take too many steps, and the errors of ``QueueService.send``.
+        """
+        queues, (principal, conditions) = self._queues, asker
+        charge(principal, [content for content, _ in messages])
+        audience = self._audiences.get(topic.queue_id)
+        if audience is None or audience.listed != topic:
+            audience = self._learn(topic, topic)
+        for _ in range(CHOICES_MAX):
+            if audience.topic is not topic:  # its policy may differ, too
+                queues.access.check(principal, "Publish", topic.name, audience.topic, conditions)
+            try:
+                outcome = await queues.publish(audience.topic, self._address(audience, messages), principal, invocation)
+            except NoSuchQueueError:
+                successor = await queues.successor(audience.topic)
+                audience = self._learn(successor, successor)
+                continue
+            if not isinstance(outcome, QueueMetadata):
+                return outcome
+            audience = self._learn(audience.listed, outcome)
+        raise QueueUnavailableError("The topic's subscriptions keep changing; retry the request.")
+
+    def _learn(self, listed: QueueMetadata, topic: QueueMetadata) -> _Audience:
+        if listed.queue_id not in self._audiences:
+            self._audiences = {key: one for key, one in self._audiences.items() if key in self._directory.queues}
+        routes = [
+            _Route(
+                Recipient(one.queue, "" if one.raw else one.id, one.fallback),
+                read_filter_policy(one.filter_policy, one.scope) if one.filter_policy else None,
+                one.by_policy,
+            )
+            for one in subscriptions_of(topic.attributes)
+        ]
+        audience = self._audiences[listed.queue_id] = _Audience(listed, topic, routes)
+        return audience
+
+    def _address(self, audience: _Audience, messages: Sequence[Publication]) -> list[Published]:
+        name = audience.topic.name
+        routes = [route for route in audience.routes if self._is_open(name, route)]
+        arn, addressed = self._queues.access.topic_arn(name), []
+        for content, subject in messages:
+            candidate = Candidate(content.body, unpack_attributes(content.attributes))
+            chosen = (one for one in routes if one.filter_policy is None or one.filter_policy.matches(candidate))
+            recipients = tuple(one.recipient for one in chosen)
+            addressed.append(Published(*astuple(content), recipients=recipients, heading=Heading(arn, subject)))
+        return addressed
+
+    def _is_open(self, topic_name: str, route: _Route) -> bool:
+        """A queue that this manager has not heard of may be new. If it is gone, the topic's owner finds that out."""
+        access, directory = self._queues.access, self._directory
+        queue = directory.queues.get(directory.queue_ids.get(route.recipient.queue, "")) if access.enforced else None
+        return queue is None or access.lets_in(topic_name, queue, by_policy=route.by_policy)

@@ -1,0 +1,65 @@
+"""Topics as all processes know them: their names, and the copy that each subscriber gets.
+
+Model: a topic is a queue whose name begins with TOPIC_PREFIX, which no other queue's name can. It keeps no messages:
+each goes straight to its outbox, once for all its recipients. docs/design/topics.md has the reasons.
+An envelope is made when a copy leaves the outbox. So it is in no state of the topic, and any release may change it.
+Source: https://docs.aws.amazon.com/sns/latest/dg/sns-message-and-json-formats.html
+"""
+
+from __future__ import annotations
+
+import base64
+from datetime import UTC, datetime
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from shadowq.protocol.commands import Heading, OutboxMessage
+from shadowq.protocol.damage import STAND_IN_SENDERS
+from shadowq.protocol.ids import message_id
+
+TOPIC_PREFIX = "topic:"
+TOPIC_NAME_CHARACTERS_MAX = 256
+SUBSCRIPTIONS_MAX = 100
+"""Of one topic."""
+NO_SIGNATURE = base64.b64encode(b"ShadowQ does not sign messages.").decode()
+"""Parsers of envelopes demand the fields of a signature. No verification accepts this one."""
+
+_decode_attributes = msgspec.msgpack.Decoder(list[tuple[str, str, Any]]).decode
+
+
+def is_topic(queue_name: str) -> bool:
+    return queue_name.startswith(TOPIC_PREFIX)
+
+
+def copy_for(target: str, message: OutboxMessage, unix_offset_ms: int) -> OutboxMessage:
+    """The message of an outbox, with its whole content, as it travels to one of its targets."""
+    if not message.recipients:
+        return message
+    subscription = next(one.subscription for one in message.recipients if one.queue == target)
+    content = message.content
+    if subscription and message.heading is not None and content.sender_id not in STAND_IN_SENDERS:
+        body = _envelope(message, message.heading, subscription, message.sent_ms + unix_offset_ms)
+        content = replace(content, body=body, attributes=b"")
+    return replace(message, content=content, target=target, recipients=(), heading=None)
+
+
+def _envelope(message: OutboxMessage, heading: Heading, subscription: str, unix_ms: int) -> str:
+    site = f"https://sns.{heading.topic_arn.split(':')[3]}.amazonaws.com"
+    fields: dict[str, object] = {"Type": "Notification", "MessageId": message_id(*message.message_id)}
+    if heading.sequence_number:
+        fields["SequenceNumber"] = f"{heading.sequence_number:020d}"
+    fields["TopicArn"] = heading.topic_arn
+    if heading.subject:
+        fields["Subject"] = heading.subject
+    fields["Message"] = message.content.body
+    fields["Timestamp"] = f"{datetime.fromtimestamp(unix_ms // 1000, UTC):%Y-%m-%dT%H:%M:%S}.{unix_ms % 1000:03d}Z"
+    if not heading.sequence_number:  # SNS does not sign the messages of a FIFO topic
+        certificate = f"{site}/SimpleNotificationService-{'0' * 32}.pem"
+        fields |= {"SignatureVersion": "1", "Signature": NO_SIGNATURE, "SigningCertURL": certificate}
+    fields["UnsubscribeURL"] = f"{site}/?Action=Unsubscribe&SubscriptionArn={heading.topic_arn}:{subscription}"
+    if message.content.attributes:
+        attributes = _decode_attributes(message.content.attributes)
+        fields["MessageAttributes"] = {name: {"Type": kind, "Value": value} for name, kind, value in attributes}
+    return msgspec.json.encode(fields).decode()
