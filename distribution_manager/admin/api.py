@@ -44,6 +44,7 @@ from shadowq.admin.route import Empty
 from shadowq.admin.status import (
     EtcdState,
     Health,
+    LaneStatus,
     Processes,
     ProcessRow,
     QueueStatus,
@@ -346,5 +347,12 @@ def _replica(node: str, seen: dict[str, Inspection | None]) -> ReplicaStatus:
         row |= {"deliveries": used.deliveries, "waited": round(used.waited, 4), "late_deletes": used.late_deletes}
         row |= {"limited": used.limited, "outbox": None}
         if (outbox := used.outbox) is not None:
-            row["outbox"] = {"messages": outbox.messages, "first": outbox.first, "targets": outbox.targets}
+            lanes = {name: LaneStatus(first=first, messages=count) for name, (first, count) in outbox.lanes.items()}
+            row["outbox"] = {
+                "messages": outbox.messages,
+                "first": outbox.first,
+                "targets": outbox.targets,
+                "lanes": lanes,
+                "bytes": outbox.copied_bytes,
+            }
     return row

@@ -68,6 +68,8 @@ class OutboxRead(msgspec.Struct, frozen=True):
     messages: list[OutboxMessage]
     seq: int
     """The entry after which the outbox was read."""
+    is_lane: bool = False
+    """They are the front of one lane, and not of the whole outbox: see shard/outbox_lanes.py."""
 
 
 class ReplicasMissing(msgspec.Struct, frozen=True):

@@ -247,13 +247,17 @@ less than the shortest visibility timeout, since the receive's messages are in f
 OUTBOX_RETRY_MS = 2_000
 """If the target queue of a dead letter cannot be reached, delivery is tried again after this long."""
 OUTBOX_PAUSE_MS = 20
-"""How long after a delivery the outbox is read again, if the log says by then that the messages were delivered."""
+"""Before version 5: how long after a delivery the outbox is read again, if the log has the delivery by then."""
+COPIES_SETTLED_AFTER_MS = 200
+"""Nobody waits for the entry which says that copies were delivered. So one entry serves all deliveries of this time."""
 MESSAGES_PER_ACCEPT_MAX = 100
 """Messages that one operation delivers to another queue."""
 COPIES_PER_DELIVERY_MAX = 1_000
 """The same for a queue that makes copies or notices: it has to keep up with its clients."""
-OUTBOX_MESSAGES_MAX = 20_000
-"""With so many messages in its outbox, such a queue refuses sends."""
+OUTBOX_MESSAGES_MAX = 100_000
+OUTBOX_COPIED_BYTES_MAX = 1_024 * MIB
+"""With so many messages in its outbox, or so many bytes that wait for subscribers, such a queue refuses sends. Contents
+wait on disk, but each message takes up to 1 KiB of its replicas' memory."""
 DEPENDENCY_WEIGHT_BYTES = 1_024
 """A dependency has few bytes, but is much work for replicas. In entries, and under way, it counts as so many."""
 SCHEDULE_CHECK_MS = 10_000

@@ -2,8 +2,9 @@
 
 Model: the queue's state machine puts the message into its outbox, which is replicated, under the next number. This
 manager sends it to the target queue as an Accept operation. When that is committed, a Settle operation removes it from
-the outbox. Whatever is interrupted is repeated.
-If the target was deleted, a Settle gives its messages another one (``_target_instead``); copies are dropped.
+the outbox. Whatever is interrupted is repeated. Since version 5 each target has a lane, and waits for no other.
+If the target was deleted, a Settle gives its messages another one (``_target_instead``). Copies go to their fallbacks,
+or are dropped.
 Invariant: each message arrives exactly once, because the target accepts each number of an outbox only once, and a new
 target is in the log before anything is sent to it. But a queue that is deleted forgets what it has accepted: a message
 that it took just before, and that is not settled yet, also goes to the new target.
@@ -28,6 +29,7 @@ from distribution_manager.core.recovery.unlisted_queues import UnlistedQueues
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.routing.router import Router
 from distribution_manager.core.shard.leader import Leader
+from distribution_manager.core.shard.outbox_lanes import Lane
 from shadowq.protocol import versions
 from shadowq.protocol.commands import OUTSIDE, Accept, Cause, OutboxMessage, Result, Settle, ShardKey, Summary
 
@@ -39,7 +41,8 @@ def deliver(env: Environment, router: Router, unlisted: UnlistedQueues, leader: 
     if source is None or not messages:
         return
     redirection = leader.housekeeping.redirection
-    if redirection is not None and messages[0].number <= redirection.through:  # read before that was applied
+    if not read.is_lane and redirection is not None and messages[0].number <= redirection.through:
+        # they were read before that was applied
         leader.outbox_delivered(redirection)
     else:
         _Delivery(env, router, leader, read, source).begin(_first_run(messages, source), unlisted)
@@ -55,7 +58,9 @@ class _Delivery:
         self._read = read
         self._accepted_at: list[Cause] = []
         self._source = source
-        self._through = 0
+        self._run: list[OutboxMessage] = []
+        lanes = leader.outbox.lanes
+        self._lane = lanes.setdefault(read.messages[0].target, Lane()) if read.is_lane else leader.housekeeping.lane
         self._targets_left = 0
         self._missing = self._instead = ""
 
@@ -68,11 +73,12 @@ class _Delivery:
         for message in run:
             dropped = message.copy and targets[message.target] is None
             parts.setdefault((message.target, dropped), []).append(_in_unix_time(message, self._leader.unix_offset_ms))
-        self._through, self._targets_left = run[-1].number, len(parts)
+        self._run, self._targets_left = run, len(parts)
         for (name, dropped), part in parts.items():
             if (target := targets[name]) is not None:
                 self._send(name, target, part)
             elif dropped:
+                self._missing = name if self._read.is_lane else self._missing  # its copies may have fallbacks
                 self._confirm_absence(name, unlisted)
             elif self._leader.configuration.version < versions.DEAD_LETTER_RETARGETING:
                 # its log cannot have a new target
@@ -110,8 +116,8 @@ class _Delivery:
         return any(queue is not None and STATUS_RETENTION in queue.attributes for queue in (target, origin))
 
     def _send_to_shard(self, shard: ShardKey, run: list[OutboxMessage]) -> None:
-        # while one target is stuck, each retry would write the same messages into the logs of all others
-        accepted, causes = self._leader.housekeeping.accepted.get(shard, (0, []))
+        # while one shard is stuck, each retry would write the same messages into the logs of all others
+        accepted, causes = self._lane.accepted.get(shard, (0, []))
         run = [message for message in run if message.number > accepted]
         if not run:
             self._accepted_at += causes
@@ -119,16 +125,18 @@ class _Delivery:
             return
         read = self._read
         accept = Accept(read.outbox, run, self._leader.unix_ms, causes=((read.shard, read.seq),))
+        self._lane.requests += 1
         self._router.send(shard, accept, self._answered)
 
     def _answered(self, request: Request, verdict: Verdict, result: Result | None, summary: Summary | None) -> None:
+        self._lane.requests -= 1
         if verdict is Verdict.DONE and result is None:
             assert isinstance(request.command, Accept)
             causes = [] if summary is None else [(request.shard, summary.seq)]  # an owner of release 0.1 sends none
-            before, _ = self._leader.housekeeping.accepted.get(request.shard, (0, []))
+            before, _ = self._lane.accepted.get(request.shard, (0, []))
             if dead := sum(one.number > before and not (one.redriven or one.copy) for one in request.command.messages):
                 self._env.on_dead_letters(self._source.queue_id, dead)
-            self._leader.housekeeping.accepted[request.shard] = request.command.messages[-1].number, causes
+            self._lane.accepted[request.shard] = request.command.messages[-1].number, causes
             self._accepted_at += causes
             self._target_done()
 
@@ -138,8 +146,14 @@ class _Delivery:
 
     def _target_done(self) -> None:
         self._targets_left -= 1
-        if not self._targets_left and not self._is_outdated():
-            self._leader.outbox_delivered(Settle(self._through, tuple(self._accepted_at), self._missing, self._instead))
+        if self._targets_left or self._is_outdated():
+            return
+        last, causes = self._run[-1], tuple(self._accepted_at)
+        if self._read.is_lane:
+            settle = Settle(0, causes, self._missing, self._instead, {last.target: last.number})
+            self._leader.lane_delivered(settle, self._run, has_more=len(self._run) < len(self._read.messages))
+        else:
+            self._leader.outbox_delivered(Settle(last.number, causes, self._missing, self._instead))
 
     def _is_outdated(self) -> bool:
         """Whether the missing queue exists by now: a later delivery may be sending the messages there."""

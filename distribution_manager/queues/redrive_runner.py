@@ -154,7 +154,7 @@ class _RedriveRun:
             await self._end(FAILED, QUEUE_MISSING)
             return True, False
         summaries = await self._queues.summarize_all(self._queue)
-        outbox = sum(summary.outbox for summary in summaries.values())
+        outbox = sum(summary.moving for summary in summaries.values())
         if outbox != self._outbox_before or self._runner.any_unreadable():
             self._outbox_before, self._outbox_changed_s = outbox, self._clock()
         elif outbox and self._clock() - self._outbox_changed_s > STUCK_SECONDS_MAX:

@@ -36,6 +36,7 @@ from shadowq.protocol.commands import (
     Entry,
     Note,
     Open,
+    OutboxMessage,
     ReplicaSet,
     Result,
     Upgrade,
@@ -522,9 +523,20 @@ class Replica:
             )
             room_bytes -= result_bytes(result)
             answers.append((session, counter, AnswerState.DONE if known else AnswerState.PENDING, result))
-        waiting = first_that_fit(self.machine.read_outbox(0, message.outbox_max)) if may_read else []
+        waiting, have_more = self._read_outbox(message) if may_read and message.outbox_max else ([], None)
         fenced = self.machine.fenced_calls() if message.wants_fences and may_read else None
-        return Answered(self.shard, message.token, answers, self.machine.summary(self.shard_ms(now)), waiting, fenced)
+        summary = self.machine.summary(self.shard_ms(now))
+        return Answered(self.shard, message.token, answers, summary, waiting, fenced, have_more)
+
+    def _read_outbox(self, message: Ask) -> tuple[list[OutboxMessage], bool | None]:
+        """Around an upgrade, the owner may ask in the way of the other version. It gets nothing, and asks again."""
+        if (message.lanes_after is not None) != (self.machine.version >= versions.OUTBOX_LANES):
+            return [], None
+        if message.lanes_after is None:
+            return first_that_fit(self.machine.read_outbox(0, message.outbox_max)), None
+        count, messages = self.machine.read_lanes(message.lanes_after, message.outbox_max)
+        fitting = first_that_fit(messages)
+        return fitting, count > len(fitting)
 
     # --- damage ----------------------------------------------------------------------------------------------------
 

@@ -7,6 +7,8 @@ Invariant: in doubt a message is exported. That includes this replica's uncommit
 
 from __future__ import annotations
 
+from itertools import islice
+
 from msgspec.structs import replace
 
 from shadow_nodes.core.replica import Replica
@@ -18,6 +20,7 @@ from shadowq.protocol.commands import Accept, OutboxMessage, Received, decode_en
 from shadowq.protocol.limits import APPEND_BYTES_MAX
 from shadowq.protocol.salvage import Cut, Place, Salvage, Salvaged
 from shadowq.protocol.tasks import Phase
+from shadowq.protocol.versions import OUTBOX_LANES
 
 PAGE_MESSAGES_MAX = 1_000
 
@@ -25,16 +28,21 @@ PAGE_MESSAGES_MAX = 1_000
 def salvage(replica: Replica, store: Store, asked: Salvage, now: Now) -> Salvaged:
     replica.apply_tail()
     machine, cut, place = replica.machine, asked.cut, asked.place
-    if waiting := first_that_fit(machine.read_outbox(max(place.outbox, cut.next_outbox - 1), PAGE_MESSAGES_MAX)):
+    unread = machine.read_outbox(max(place.outbox, cut.next_outbox - 1), PAGE_MESSAGES_MAX)
+    if waiting := first_that_fit(islice(unread, place.copies, None)):
         on_their_way = [(_as_found(one, machine.unix_offset_ms), one.target) for one in waiting]
-        return Salvaged(on_their_way, replace(place, outbox=waiting[-1].number))
+        last = waiting[-1].number
+        if not (waiting[-1].copy and machine.version >= OUTBOX_LANES):
+            return Salvaged(on_their_way, Place(last, place.cursor))
+        copies = sum(one.number == last for one in waiting) + (place.copies if last == place.outbox + 1 else 0)
+        return Salvaged(on_their_way, Place(last - 1, place.cursor, copies))
     browse, now_ms = Browse(0, place.cursor, Filter(), PAGE_MESSAGES_MAX, contents=False), replica.shard_ms(now)
     page, found = machine.page(browse, now_ms), []
     if any(one.message.key >= cut.next_key for one in page.found):  # most of a deep queue need not be read
         page, kept = machine.page(replace(browse, contents=True), now_ms), _ids_in_kept_tail(replica, store, cut)
         later = (one for one in page.found if one.message.key >= cut.next_key)
         found = [(one, "") for one in later if kept.isdisjoint([one.message.message_id, one.message.message_id[:2]])]
-    return Salvaged(found, None if page.cursor is None else Place(place.outbox, page.cursor))
+    return Salvaged(found, None if page.cursor is None else replace(place, cursor=page.cursor))
 
 
 def _ids_in_kept_tail(replica: Replica, store: Store, cut: Cut) -> set[tuple[int, ...]]:

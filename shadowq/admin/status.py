@@ -144,12 +144,22 @@ class WithSaturations(TypedDict):
     saturations: NotRequired[list[SaturationRow]]
 
 
+class LaneStatus(TypedDict):
+    """What waits for one target."""
+
+    first: int
+    messages: int
+
+
 class OutboxStatus(TypedDict):
     """Messages on their way to other queues. ``first``: the number of the first one."""
 
     messages: int
     first: int
     targets: list[str]
+    lanes: NotRequired[dict[str, LaneStatus]]
+    bytes: NotRequired[int]
+    """Of those that wait for subscribers."""
 
 
 class ReplicaStatus(TypedDict):

@@ -465,6 +465,8 @@ class Redrive(Value, frozen=True, tag=12):
 
 OUTSIDE = "*"
 """The target of outbox messages that wait for a bridge. No queue can have this name."""
+NO_END = 1 << 62
+"""Greater than every number in an outbox."""
 
 
 class Export(Value, frozen=True, tag=45):
@@ -853,15 +855,15 @@ and a Delete or ChangeVisibility without refusals."""
 
 
 class LaneTotals(Value, frozen=True):
-    """Of an outbox: the number of its first message, that of the next one, and the size of the contents.
+    """Of an outbox: the number of its first message, and that of the next one.
 
     ``copied``: how many of its messages wait for subscribers. Each counts once, however many those are.
     """
 
     first: int
     next: int
-    size_bytes: int
     copied: int
+    copied_bytes: int
 
 
 class Summary(Value, frozen=True):

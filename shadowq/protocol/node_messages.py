@@ -171,7 +171,8 @@ class Delegate(Value, frozen=True, tag=19):
 class Ask(Value, frozen=True, tag=5):
     """What were the results of these operations, (session, counter) each, in your applied state? Answered by Answered.
 
-    ``outbox_max``: also send up to this many messages of the outbox.
+    ``outbox_max``: also send up to this many messages of the outbox. ``lanes_after``, since version 5: take them from
+    the front of each lane, behind these numbers.
     """
 
     shard: ShardKey
@@ -179,6 +180,7 @@ class Ask(Value, frozen=True, tag=5):
     operations: list[tuple[int, int]]
     outbox_max: int = 0
     wants_fences: bool = False
+    lanes_after: dict[str, int] | None = None
 
 
 class Confirm(Value, frozen=True, tag=6):
@@ -547,6 +549,8 @@ class Answered(Value, frozen=True, tag=48):
     outbox: list[OutboxMessage] = []
     fenced_calls: list[bytes] | None = None
     """The fingerprints of the sends that have a bar. None: not asked for, or the node runs release 0.3."""
+    lanes_have_more: bool | None = None
+    """Whether messages that were asked for did not fit. None: no lanes were read."""
 
 
 class Confirmed(Value, frozen=True, tag=49):
@@ -623,11 +627,16 @@ class LogEnd(Value, frozen=True):
 
 
 class Outgoing(Value, frozen=True):
-    """An outbox that has messages. ``first``: the number of the first one. ``targets``: where the first ones go."""
+    """An outbox that has messages. ``first``: the number of the first one. ``targets``: where the first ones go.
+
+    ``lanes``: for each of these targets, the number of its first message, and how many wait for it.
+    """
 
     messages: int
     first: int
     targets: list[str]
+    lanes: dict[str, tuple[int, int]] = {}
+    copied_bytes: int = 0
 
 
 class Consumption(Value, frozen=True):

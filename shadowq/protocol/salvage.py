@@ -43,6 +43,8 @@ class Place(Value, frozen=True):
 
     outbox: Number = 0
     cursor: Cursor = Cursor()
+    copies: Number = 0
+    """Of the next message in the outbox, the copies for so many subscribers were read."""
 
 
 class Salvage(Value, frozen=True):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from distribution_manager.core.limits import OUTBOX_MESSAGES_MAX
+from distribution_manager.core.limits import OUTBOX_COPIED_BYTES_MAX, OUTBOX_MESSAGES_MAX
 from shadowq.admin.status import QueueStatus, ReplicaStatus
 from shadowq.protocol.commands import OUTSIDE
 from shadowq_tools.cli.findings import Finding, Look
@@ -69,20 +69,27 @@ def _outbox(queue: QueueStatus, before: ReplicaStatus, now: ReplicaStatus) -> It
     earlier, outbox = before.get("outbox"), now.get("outbox")
     if not (earlier and outbox):
         return
-    stuck = earlier["first"] == outbox["first"]
-    if stuck and OUTSIDE in outbox["targets"]:
+    lanes, lanes_before = outbox.get("lanes") or {}, earlier.get("lanes") or {}
+    stuck = [name for name, lane in lanes.items() if lane["first"] == lanes_before.get(name, {"first": 0})["first"]]
+    if not lanes and earlier["first"] == outbox["first"]:  # release 0.4 does not tell the targets apart
+        stuck = outbox["targets"]
+    if OUTSIDE in stuck:
         problem = f"a bridge has taken messages, and has not confirmed them: {outbox['messages']} wait"
         for_good = f"If it is permanently gone: shadowq bridge --divert {queue['name']}:OTHER-QUEUE"
         yield Finding("bridge", queue["name"], problem, f"Start the bridge again, or check its log. {for_good}")
-    elif stuck or min(earlier["messages"], outbox["messages"]) > OUTBOX_MESSAGES_MAX / 2:
+    stuck = [name for name in stuck if name != OUTSIDE]
+    is_half_full = 2 * outbox["messages"] > OUTBOX_MESSAGES_MAX or 2 * outbox.get("bytes", 0) > OUTBOX_COPIED_BYTES_MAX
+    if stuck or is_half_full:
+        longest = sorted(stuck or outbox["targets"], key=lambda name: -lanes[name]["messages"] if lanes else 0)
+        targets = first_names([f"{name} ({lanes[name]['messages']})" if lanes else name for name in longest])
         problem = (
-            f"{outbox['messages']} copies, completion events or dead letters "
-            f"{'are stuck' if stuck else 'pile up'} on their way "
-            f"to {first_names(outbox['targets'])}. At {OUTBOX_MESSAGES_MAX}, sends may be refused"
+            f"{outbox['messages']} copies, completion events or dead letters {'are stuck' if stuck else 'pile up'} "
+            f"on their way to {targets}. At {OUTBOX_MESSAGES_MAX}, or {OUTBOX_COPIED_BYTES_MAX >> 30} GiB, "
+            "sends may be refused"
         )
         remedy = (
-            "One target blocks all others. Create a missing one again. If it is full, slow or without a quorum: "
-            "shadowq why TARGET"
+            "If a target is full, slow or without a quorum: shadowq why TARGET. Create a missing dead-letter queue "
+            "again. Deleting a subscriber's queue discards its copies."
         )
         yield Finding("outbox", queue["name"], problem, remedy)
 

@@ -552,7 +552,7 @@ MUTATIONS = (
     Mutation(
         "a snapshot forgets the outbox",
         f"{NODE}/machine/checkpoints/checkpoint.py",
-        "        state.outbox.put(_decode_outbox_message(value), state.settings.fifo)\n",
+        "        state.outbox.load(_decode_outbox_message(value), state.settings.fifo)\n",
         "        pass\n",
     ),
     Mutation(

@@ -162,7 +162,7 @@ def _described(  # noqa: PLR0911, PLR0912 - a table
             return {"operation": "accept", "source": command.source, "messages": accepted}
         case commands.Settle():
             redirected = {"missing": command.missing, "instead": command.instead} if command.instead else {}
-            return {"operation": "settle", "through": command.through} | redirected
+            return {"operation": "settle", "through": max([command.through, *command.lanes.values()])} | redirected
         case commands.Forget():
             return {"operation": "forget", "sources": [source for source, _ in command.sources]}
         case commands.Redrive():

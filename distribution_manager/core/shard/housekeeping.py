@@ -1,4 +1,7 @@
-"""What a queue needs even if no client uses it: messages for other queues are delivered, expired ones are dropped."""
+"""What a queue needs even if no client uses it: messages for other queues are delivered, expired ones are dropped.
+
+Since version 5, outbox_lanes.py sees to the first.
+"""
 
 from __future__ import annotations
 
@@ -17,9 +20,10 @@ from distribution_manager.core.limits import (
     RESULT_BOUND_MS,
     TICKS_UNDER_WAY_MAX,
 )
+from distribution_manager.core.shard.outbox_lanes import Lane
 from distribution_manager.core.shard.results import Results
 from distribution_manager.core.shard.sequencer import Sequencer
-from shadowq.protocol.commands import Cause, Settle, ShardKey, Summary, Tick
+from shadowq.protocol.commands import Settle, Summary, Tick
 from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX
 
 
@@ -34,8 +38,8 @@ class Housekeeping:
         """The number of the outbox's first message, and when it was first read."""
         self._settling = 0, 0
         """The earliest entry that can have the last Settle, and until when reading the outbox waits for it."""
-        self.accepted: dict[ShardKey, tuple[int, list[Cause]]] = {}
-        """The last outbox number that each target has committed since the last Settle, and where in its log."""
+        self.lane = Lane()
+        """Before version 5, all targets share one."""
         self.redirection: Settle | None = None
         """The last Settle that gave messages another target."""
         self._ticked_ms = -inf
@@ -45,7 +49,7 @@ class Housekeeping:
     def attend(self, summary: Summary, last_seq: int, commit_seq: int) -> None:
         """Does what is due. ``summary``: the queue's newest state. ``last_seq``: the end of its log."""
         now_ms = self._env.now.monotonic_ms
-        if summary.outbox and now_ms >= self._outbox_due_ms:
+        if summary.outbox and summary.lanes is None and now_ms >= self._outbox_due_ms:
             self._read_outbox(summary, commit_seq, now_ms)
         due = 0 < summary.next_tick_ms <= self._sequencer.now_ms() or self._sequencer.unix_time_was_set
         if due and now_ms >= self._ticked_ms + self._tick_pace_ms(summary):
@@ -76,13 +80,15 @@ class Housekeeping:
         if settle.instead:
             self.redirection = settle
         self._settling = last_seq + 1, self._env.now.monotonic_ms + OUTBOX_RETRY_MS
-        self.accepted.clear()
+        self.lane.accepted.clear()
         self._outbox_due_ms = self._env.now.monotonic_ms + OUTBOX_PAUSE_MS
 
     def summarized(self, summary: Summary) -> None:
         """An empty outbox has nothing to try again: what comes next is delivered at once."""
         if not summary.outbox:
             self._outbox_due_ms, self._first = 0, None
+        elif summary.lanes is not None:
+            self.outbox_begins_at(summary.lanes.first)
 
     def outbox_begins_at(self, number: int) -> None:
         if self._first is None or self._first[0] != number:
@@ -97,4 +103,4 @@ class Housekeeping:
         next_ms = inf
         if summary.next_tick_ms:
             next_ms = max(summary.next_tick_ms - self._sequencer.clock_offset_ms, now_ms + self._tick_pace_ms(summary))
-        return min(next_ms, self._outbox_due_ms) if summary.outbox else next_ms
+        return min(next_ms, self._outbox_due_ms) if summary.outbox and summary.lanes is None else next_ms

@@ -42,6 +42,7 @@ from distribution_manager.core.shard.housekeeping import Housekeeping
 from distribution_manager.core.shard.logged_configuration import LoggedConfiguration
 from distribution_manager.core.shard.membership_changes import Deposed, Membership, RecordChange
 from distribution_manager.core.shard.membership_steps import MembershipStep
+from distribution_manager.core.shard.outbox_lanes import OutboxLanes
 from distribution_manager.core.shard.read_index import ReadIndex
 from distribution_manager.core.shard.ready_watchers import Watchers
 from distribution_manager.core.shard.replication_and_commit import Replication
@@ -59,6 +60,7 @@ from shadowq.protocol.commands import (
     Configure,
     Note,
     Open,
+    OutboxMessage,
     Purge,
     Receive,
     Seal,
@@ -131,6 +133,7 @@ class Leader:
         )
         self.configuration = LoggedConfiguration(env, self.shard, self._sequencer, metadata, takeover.log.queue_version)
         self.housekeeping = Housekeeping(env, self._sequencer, self._results, fifo=metadata.fifo)
+        self.outbox = OutboxLanes(env, self.replication, self._sequencer)
         self.summaries = Summaries(
             env, self.replication, self._sequencer, self._receives, self._results, fifo=metadata.fifo
         )
@@ -252,12 +255,24 @@ class Leader:
         return 0 if self.configuration.version < versions.SHARD_TIME else self._sequencer.now_ms() + self.unix_offset_ms
 
     def outbox_delivered(self, settle: Settle) -> None:
-        """The first messages of the outbox are in the logs of their queues, or get another target."""
+        """Before version 5: the outbox's first messages are in the logs of their queues, or get another target."""
         if self.serving:
             self.housekeeping.delivered(settle, self.replication.last.seq)
+            self.outbox.read_seq_min = self.replication.last.seq + 1
             if not settle.instead:
                 self._results.dead_letter_wait.delivered(settle.through)
             self._env.flush_soon(self.shard)
+
+    def lane_delivered(self, settle: Settle, run: list[OutboxMessage], *, has_more: bool) -> None:
+        """The same since version 5, for these messages of one lane."""
+        if self.deposed or self.summary is None:
+            return
+        self.outbox.delivered(settle, is_awaited=not all(one.copy for one in run), has_more=has_more)
+        if settle.missing:  # the messages may be in another lane then
+            self.summaries.awaited_seq = self.replication.last.seq + 1
+        if not settle.instead and not all(one.redriven for one in run):
+            self._results.dead_letter_wait.delivered(run[-1].number)
+        self.outbox.attend(self.summary)
 
     # --- what the queue holds --------------------------------------------------------------------------------------
 
@@ -404,10 +419,13 @@ class Leader:
         self._results.on_answered(node, message)
         if message.fenced_calls is not None and message.summary.seq >= self._opening_seq:
             self._sequencer.fences.inherit(message.fenced_calls)
-        if message.outbox:
+        if by_lanes := message.lanes_have_more is not None:
+            runs = self.outbox.take(message)
+        elif runs := [message.outbox] if message.outbox else []:
             self.housekeeping.outbox_begins_at(message.outbox[0].number)
+        for run in runs:
             outbox = outbox_name(self.shard, message.summary.outbox_id)
-            self._env.report(OutboxRead(self.shard, outbox, message.outbox, message.summary.seq))
+            self._env.report(OutboxRead(self.shard, outbox, run, message.summary.seq, by_lanes))
         self._summarized(node, message.summary)
 
     def _summarized(self, node: str, summary: Summary) -> None:
@@ -425,6 +443,8 @@ class Leader:
             took_ms = self._env.now.monotonic_ms - self._began_ms
             self._env.report(Serving(self.shard, self.record, took_ms))
             self.configuration.update()
+        if self.serving and (summary.lanes is not None or self.outbox.lanes):
+            self.outbox.attend(self._receives.summary or summary)
         if summary.sealed:
             self._env.sealed.add(self.shard)
         if summary.sealed and not self._sequencer.sealed:
@@ -554,6 +574,7 @@ class Leader:
         summary = self._receives.summary
         if summary is not None:
             self.housekeeping.attend(summary, self.replication.last.seq, self.replication.commit_seq)
+            self.outbox.attend(summary)
             schedule_runs = self.configuration.schedule_runs
             if schedule_runs and self._env.links.has_room(self.record) and not self.summaries.outbox_is_full:
                 schedule_runs.attend(summary)
@@ -587,6 +608,8 @@ class Leader:
             alarm_ms = min(alarm_ms, self._receives.next_ms(now_ms, self._sequencer.clock_offset_ms))
         if schedule_runs := self.configuration.schedule_runs:
             alarm_ms = min(alarm_ms, now_ms + schedule_runs.wait_ms(summary))
+        if self.serving and (summary.outbox or self.outbox.lanes):
+            alarm_ms = min(alarm_ms, self.outbox.next_ms(summary))
         return min(alarm_ms, self.housekeeping.next_ms(summary, now_ms))
 
     # --- the record ------------------------------------------------------------------------------------------------

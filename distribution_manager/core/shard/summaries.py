@@ -12,6 +12,7 @@ from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import (
     COMMIT_NOTICE_MS,
     DEFERRED_BYTES_MAX,
+    OUTBOX_COPIED_BYTES_MAX,
     OUTBOX_MESSAGES_MAX,
     SUMMARY_AGE_MS,
     SUMMARY_AGE_MS_MAX,
@@ -39,6 +40,8 @@ class Summaries:
         self._receives, self._results, self._fifo = receives, results, fifo
         self.heard_ms = 0
         """When the last summary came, on the monotonic clock."""
+        self.awaited_seq = 0
+        """The summary of this entry is needed at once."""
         self._unsummarized_seq = 0
         """The last commit whose notice has asked for no summary."""
 
@@ -46,7 +49,12 @@ class Summaries:
     def outbox_is_full(self) -> bool:
         """Whether copies or notices pile up, because another queue takes them too slowly."""
         summary = self._receives.summary
-        return summary is not None and summary.passes_on and summary.outbox >= OUTBOX_MESSAGES_MAX
+        if summary is None or not summary.outbox:
+            return False
+        copied, size_bytes = (summary.lanes.copied, summary.lanes.copied_bytes) if summary.lanes else (0, 0)
+        return (summary.outbox if summary.passes_on else copied) >= OUTBOX_MESSAGES_MAX or (
+            size_bytes >= OUTBOX_COPIED_BYTES_MAX
+        )
 
     def lacks_memory(self, record: ShardRecord) -> bool:
         """Whether a receive would bring messages of a deep queue into a memory that is full."""
@@ -54,7 +62,7 @@ class Summaries:
         if summary is None or not summary.tail:
             return False
         # a FIFO queue's window does not grow with its messages in flight
-        taken = summary.outbox + (0 if self._fifo else summary.in_flight)
+        taken = summary.moving + (0 if self._fifo else summary.in_flight)
         return taken >= TAKEN_WITHOUT_MEMORY_MAX and self._env.links.lacks_memory(record)
 
     def oldest_age_ms(self) -> int:
@@ -82,7 +90,7 @@ class Summaries:
         """Waiting receives need no summary after plain sends and deletes, whose effect the estimate knows."""
         summary, receives = self._receives.summary, self._receives
         if summary is None or summary.passes_on or not receives.parked:
-            return summary is not None and summary.passes_on
+            return summary is not None and (summary.passes_on or summary.seq < self.awaited_seq)
         return self._fifo or summary.seq < self._sequencer.only_messages_after or receives.needs_summary
 
     def is_one_needed(self, *, is_streaming: bool = False) -> bool:

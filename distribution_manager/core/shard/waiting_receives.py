@@ -16,7 +16,7 @@ from math import inf
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.limits import ENTRY_PACE_MS, METERED_BACKLOG_BYTES
 from distribution_manager.core.routing.request import Request, on_grid
-from shadowq.protocol.commands import Command, Receive, Send, Summary
+from shadowq.protocol.commands import Accept, Command, Receive, Send, Summary
 from shadowq.protocol.limits import KIB
 
 STARVED_MS = 1_000
@@ -28,7 +28,7 @@ STARVED_RECEIVES_MAX = 128
 
 def ready_change(command: Command | None) -> int:
     """By how much it may change the number of ready messages."""
-    if isinstance(command, Send):
+    if isinstance(command, Send | Accept):
         return len(command.messages)
     return -command.max_messages if type(command) is Receive else 0
 

@@ -9,12 +9,12 @@ from __future__ import annotations
 from typing import Any
 
 import msgspec
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from shadow_nodes.core.machine.backlog.message import Message
 from shadow_nodes.core.machine.state import State
 from shadowq.protocol import versions
-from shadowq.protocol.commands import Content, OutboxMessage
+from shadowq.protocol.commands import Content, Heading, OutboxMessage, Published, Recipient
 from shadowq.protocol.damage import is_lost
 from shadowq.protocol.ids import NOTICE_COUNTER, derived_id, message_id
 from shadowq.protocol.tasks import Status
@@ -26,9 +26,34 @@ def publish(state: State, message: Message, content: Content) -> None:
     """A copy keeps id, priority, delay and deadline. What refers to others stays with the original."""
     if content.task is not None:
         content = replace(content, task=replace(content.task, unique_key="", after=(), reply_to=""))
-    for subscriber in state.settings.subscribers:
-        if has_attributes(content, subscriber.match):
-            _pass_on(state, (message.session, message.counter, message.index), content, subscriber.queue)
+    identity = (message.session, message.counter, message.index)
+    matching = [one.queue for one in state.settings.subscribers if has_attributes(content, one.match)]
+    if state.version >= versions.OUTBOX_LANES:
+        _copy(state, identity, content, tuple(map(Recipient, matching)))
+    else:
+        for target in matching:
+            _pass_on(state, identity, content, target)
+
+
+def publish_to_topic(state: State, published: Published, identity: tuple[int, int, int]) -> int:
+    """Returns the message's key, which is its sequence number."""
+    key = state.table.take_key()
+    content = Content(*astuple(published)[: len(Content.__struct_fields__)])
+    heading = replace(published.heading, sequence_number=key) if state.settings.fifo else published.heading
+    _copy(state, identity, content, published.recipients, heading)
+    return key
+
+
+def _copy(
+    state: State,
+    identity: tuple[int, int, int],
+    content: Content,
+    recipients: tuple[Recipient, ...],
+    heading: Heading | None = None,
+) -> None:
+    if recipients:
+        copy = OutboxMessage(state.outbox.next, identity, content, state.now_ms, "", redriven=True, copy=True)
+        state.outbox.put(replace(copy, recipients=recipients, heading=heading), state.settings.fifo)
 
 
 def has_attributes(content: Content, match: dict[str, list[str]]) -> bool:

@@ -11,6 +11,7 @@ the caller quarantines the replica.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import islice
 
 from msgspec.structs import replace
 
@@ -65,6 +66,7 @@ from shadowq.protocol.commands import (
     Entry,
     Export,
     Forget,
+    LaneTotals,
     ListBars,
     Note,
     Offer,
@@ -102,6 +104,7 @@ from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX, RESULTS_BYTES_MAX
 from shadowq.protocol.log_pages import OperationOutcome, Repeated, Taken
 from shadowq.protocol.node_messages import LOG_START, Consumption, Position
 from shadowq.protocol.prerelease import ATTEMPT as PRERELEASE_ATTEMPT
+from shadowq.protocol.topics import copy_for
 
 _SENDS_SINCE = {Submit: versions.TASKS, TaskOffer: versions.TASKS, Publish: versions.TOPICS}
 _SEALED = Refused(Refusal.SEALED)
@@ -372,7 +375,7 @@ class Machine:
         While ``ready`` is 0, a receive without an attempt id finds nothing before ``next_ready_ms`` or another command.
         """
         state = self._state
-        order, settings = state.order, state.settings
+        order, settings, outbox = state.order, state.settings, state.outbox
         ready, in_flight, delayed = order.ready(), order.in_flight, order.delayed
         next_ready_ms = order.timers.next_ms()
         if next_ready_ms and next_ready_ms <= now_ms:
@@ -392,11 +395,11 @@ class Machine:
             delayed,
             next_ready_ms,
             tick_ms,
-            state.outbox.next - state.outbox.first,
+            len(outbox.messages),
             settings.version,
             state.sealed,
             state.message_count,
-            state.outbox.id,
+            outbox.id,
             state.table.oldest_ms() or 0,
             state.table.dead_letters_count + state.tail.dead_letters,
             state.tail.count,
@@ -405,6 +408,8 @@ class Machine:
             held_bytes=state.table.held_bytes,
             has_bars=state.has_bars,
         )
+        if outbox.messages and state.version >= versions.OUTBOX_LANES:
+            summary = replace(summary, lanes=LaneTotals(outbox.first, outbox.next, outbox.copied, outbox.copied_bytes))
         if state.task_mode:
             summary = timers.with_tasks(state, summary, now_ms)
         if state.queue.layout:
@@ -458,7 +463,7 @@ class Machine:
 
     def in_outbox(self, number: int) -> OutboxMessage | None:
         """Its content may be a stored one."""
-        return next((one for one in self._state.outbox.after(number - 1, 1) if one.number == number), None)
+        return self._state.outbox.messages.get(number)
 
     def content_in_memory(self, key: int) -> Content | None:
         return self._state.table.in_memory(key)
@@ -468,15 +473,22 @@ class Machine:
         return [call for call, _ in self._state.send_bars.listed(self.now_ms)]
 
     def outbox(self, after: int, limit: int) -> list[OutboxMessage]:
-        """The first ``limit`` outbox messages with a number greater than ``after``, in order."""
+        """The first ``limit`` outbox messages with a number greater than ``after``, in order, once for each target."""
         return list(self.read_outbox(after, limit))
 
     def read_outbox(self, after: int, limit: int) -> Iterator[OutboxMessage]:
         """The same, but each content is read only when its message is asked for."""
-        return map(whole, self._state.outbox.after(after, limit))
+        outbox = self._state.outbox
+        for message in map(whole, outbox.after(after, limit)):
+            yield from (copy_for(target, message, self.unix_offset_ms) for target in outbox.targets_of(message))
+
+    def read_lanes(self, after: Mapping[str, int], limit: int) -> tuple[int, Iterator[OutboxMessage]]:
+        """See ``Outbox.fronts``. Returns how many messages there are, or more than ``limit``, and the first of them."""
+        found = list(islice(self._state.outbox.fronts(after), limit + 1))
+        return len(found), (copy_for(target, whole(one), self.unix_offset_ms) for target, one in found[:limit])
 
     def outbox_targets(self) -> set[str]:
-        return {message.target for message in self._state.outbox.messages}
+        return set(self._state.outbox.lanes)
 
     def page(self, asked: Browse, now_ms: int) -> Browsed:
         """Some of the messages that match. Nothing changes."""

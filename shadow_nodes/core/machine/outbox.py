@@ -1,12 +1,14 @@
-"""Messages on their way to other queues, and what this queue has accepted from theirs.
+"""Messages on their way to other queues.
 
-Model: the outbox's messages have consecutive numbers. Each waits until its target queue has committed it; then it is
-settled, and deleted. For each source, another shard's outbox, ``Accepted`` has the last number taken. An outbox's
-``id`` is the random attempt number of the shard's first entry.
-Invariant: the messages with numbers from ``first`` to ``next`` - 1 are waiting, and all before them are settled. So
+Model: the outbox's messages have rising numbers. Each waits in the *lane* of its target until that has committed it;
+then it is settled, and deleted. A message for subscribers is stored once, and waits in the lanes of all its recipients.
+A target remembers the last number that it has taken (idempotency/accepted.py), under the outbox's ``id``: the random
+attempt number of the shard's first entry. Before version 5, all lanes are settled together.
+Invariant: a lane is settled in the order of its numbers, and a message that gets another target gets a new number. So
 none is lost or delivered twice.
 An operator may let a queue go on from disks that were set back. Targets know numbers that it has forgotten, and would
-take new messages for repeats. So whenever the outbox is empty, its next number is raised (``State.unused_number``).
+take new messages for repeats. So the next number is raised whenever the outbox is empty, and since version 5 also when
+an epoch begins (``State.unused_number``).
 ``blocked`` counts the waiting messages of each group of a FIFO queue. The group stays closed until they are settled.
 Copies do not count. Since version 3 dead letters do not either: a missing dead-letter queue closes no group.
 Memory: once a checkpoint has a message, only its row has the content, unless that is tiny. Until then a large content
@@ -15,10 +17,11 @@ stays in the row that it came from (stored_content.py), or it came with the log 
 
 from __future__ import annotations
 
-from collections import Counter, deque
-from collections.abc import Callable
-from functools import partial
-from itertools import islice
+from collections import Counter, OrderedDict, deque
+from collections.abc import Callable, Iterator, Mapping
+from functools import lru_cache, partial
+from itertools import dropwhile, islice, takewhile
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -27,7 +30,7 @@ from shadow_nodes.core.machine.backlog.stored_content import StoredContent, size
 from shadow_nodes.core.machine.checkpoints.rows import Kind, NoRows, RowReader, decode_row, encode
 from shadow_nodes.core.store_interface import LateRow, RowChanges
 from shadowq.protocol import versions
-from shadowq.protocol.commands import OUTSIDE, Content, OutboxMessage
+from shadowq.protocol.commands import NO_END, OUTSIDE, Content, OutboxMessage, Recipient
 from shadowq.protocol.damage import lost_content
 from shadowq.protocol.errors import UnreadableError
 from shadowq.protocol.ids import message_id
@@ -37,6 +40,7 @@ KEPT_BYTES_MAX = 512
 """A content of up to this size stays in memory: a reference would take nearly as much."""
 ENCODED_AT_ONCE_BYTES_MAX = 4 * MIB
 """If a checkpoint has more contents for the outbox, the store makes their rows while it writes them."""
+SHARED_RECIPIENTS_MAX = 256
 
 _decode_message = msgspec.msgpack.Decoder(OutboxMessage).decode
 
@@ -45,13 +49,20 @@ class Outbox:
     __slots__ = (
         "_dead_letters_block",
         "_has_stand_ins",
+        "_lanes_left",
         "_rows",
+        "_settled_rows",
+        "_stored_below",
+        "_unwritten",
         "_writing",
         "blocked",
         "checkpoint_first",
         "checkpoint_next",
+        "copied_bytes",
+        "cursors",
         "first",
         "id",
+        "lanes",
         "messages",
         "next",
         "unwritten_bytes",
@@ -63,28 +74,71 @@ class Outbox:
         self._dead_letters_block = version < versions.NONBLOCKING_DEAD_LETTERS
         self._has_stand_ins = version >= versions.LOST_MESSAGES
         self.id = id_
-        self.messages: deque[OutboxMessage] = deque()
-        self.first = first
-        self.next = first
-        self.checkpoint_first = first
+        self.messages: OrderedDict[int, OutboxMessage] = OrderedDict()
+        self.lanes: dict[str, deque[int]] = {}
+        """The numbers that wait for each target. No lane is empty."""
+        self.cursors: dict[str, int] = {}
+        """How far each target has got among the messages that still wait for others. Rows never change."""
+        self._lanes_left: dict[int, int] = {}
+        """For each message that has recipients."""
+        self.copied_bytes = 0
+        """The size of those."""
+        self.first = self.next = self.checkpoint_first = first
         self.checkpoint_next = first
-        """The store has the messages below this number."""
+        """The store has the messages below this number, as they are now."""
+        self._stored_below = first
+        """It has rows for the messages below this number, though a redirect may have changed them."""
+        self._settled_rows: list[int] = []
         self._writing = range(0)
         """The numbers in the checkpoint that is being written."""
-        self.unwritten_bytes = self.unwritten_stored_bytes = 0
-        """The contents that the next checkpoint writes: those in memory, and those in other rows."""
+        self._unwritten = self.unwritten_bytes = self.unwritten_stored_bytes = 0
+        """The messages that the next checkpoint writes, and their contents: in memory, and in other rows."""
         self.blocked: dict[str, int] = {}
+
+    @property
+    def copied(self) -> int:
+        """How many messages wait for subscribers."""
+        return len(self._lanes_left)
+
+    @property
+    def moving(self) -> int:
+        """How many others there are. Only these hold back work that could add more."""
+        return len(self.messages) - len(self._lanes_left)
 
     def put(self, message: OutboxMessage, fifo: bool) -> None:
         assert message.number == self.next
         self.next += 1
-        self.messages.append(message)
         self._count_unwritten(message.content, 1)
+        self._add(message, fifo)
+
+    def put_again(self, message: OutboxMessage, fifo: bool, **changes: Any) -> None:
+        """For another target, which may have accepted higher numbers. The caller settles the former lane."""
+        self.put(replace(message, number=self.next, **changes), fifo)
+
+    def load(self, message: OutboxMessage, fifo: bool) -> None:
+        """From its row, after the header has given ``next`` and ``cursors``."""
+        self._add(self._in_its_row(message), fifo)
+
+    def _add(self, message: OutboxMessage, fifo: bool) -> None:
+        number, targets = message.number, self.targets_of(message)
+        self.messages[number] = message
+        for target in targets:
+            self.lanes.setdefault(target, deque()).append(number)
+        if message.recipients:
+            self._lanes_left[number] = len(targets)
+            self.copied_bytes += size_of(message.content)
         if fifo and self._blocks(message):
             group_id = message.content.group_id
             self.blocked[group_id] = self.blocked.get(group_id, 0) + 1
 
+    def targets_of(self, message: OutboxMessage) -> list[str]:
+        """Those for which it still waits."""
+        if not message.recipients:
+            return [message.target]
+        return [one.queue for one in message.recipients if self.cursors.get(one.queue, 0) < message.number]
+
     def _count_unwritten(self, content: Content, sign: int) -> None:
+        self._unwritten += sign
         if type(content) is StoredContent:
             self.unwritten_stored_bytes += sign * content.size_bytes
         else:
@@ -100,60 +154,103 @@ class Outbox:
         self._dead_letters_block = False
         if not self.blocked:
             return []
-        counts = Counter(message.content.group_id for message in self.messages if self._blocks(message))
+        counts = Counter(message.content.group_id for message in self.messages.values() if self._blocks(message))
         unblocked = sorted(self.blocked.keys() - counts.keys())
         self.blocked.clear()
         self.blocked.update(counts)
         return unblocked
 
-    def settle(self, through: int) -> list[str]:
-        """Deletes the messages up to number ``through``. Returns the groups that are no longer blocked."""
-        unblocked: list[str] = []
-        while self.messages and self.first <= through:
-            message = self.messages.popleft()
-            self.first += 1
-            if message.number >= self.checkpoint_next:
-                self._count_unwritten(message.content, -1)
-            group_id = message.content.group_id
-            count = self.blocked.get(group_id, 0) if self._blocks(message) else 0
-            if count > 1:
-                self.blocked[group_id] = count - 1
-            elif count:
-                del self.blocked[group_id]
-                unblocked.append(group_id)
+    def lane(self, target: str, through: int = NO_END) -> list[OutboxMessage]:
+        """The messages that wait for the target, up to this number."""
+        return [self.messages[number] for number in takewhile(through.__ge__, self.lanes.get(target, ()))]
+
+    def settle(self, lanes: Mapping[str, int]) -> list[str]:
+        """Each target has its messages up to this number. Returns the groups that are no longer blocked."""
+        done: list[int] = []
+        for target, through in lanes.items():
+            lane = self.lanes.get(target, deque())
+            while lane and lane[0] <= through:
+                number = lane.popleft()
+                if self._lanes_left.get(number, 1) == 1:
+                    done.append(number)
+                else:
+                    self._lanes_left[number] -= 1
+                    self.cursors[target] = number
+            if not lane:
+                self.lanes.pop(target, None)
+        unblocked = [group_id for number in sorted(done) if (group_id := self._delete(number)) is not None]
+        self.first = next(iter(self.messages), self.next)
+        self.cursors = {target: number for target, number in self.cursors.items() if number >= self.first}
         return unblocked
 
-    def skip_to(self, number: int) -> None:
+    def _delete(self, number: int) -> str | None:
+        """Returns its group, if that is no longer blocked."""
+        message = self.messages.pop(number)
+        if self._lanes_left.pop(number, 0):
+            self.copied_bytes -= size_of(message.content)
+        if number >= self.checkpoint_next:
+            self._count_unwritten(message.content, -1)
+        if number < self._stored_below:
+            self._settled_rows.append(number)
+        group_id = message.content.group_id
+        count = self.blocked.get(group_id, 0) if self._blocks(message) else 0
+        if count > 1:
+            self.blocked[group_id] = count - 1
+        elif count:
+            del self.blocked[group_id]
+            return group_id
+        return None
+
+    def skip_to(self, number: int, *, even_if_used: bool = False) -> None:
         """If it is empty, its next number is this one at least."""
-        if not self.messages:
-            self.first = self.next = max(self.next, number)
+        if even_if_used or not self.messages:
+            self.next = max(self.next, number)
+            self.first = next(iter(self.messages), self.next)
 
     def redirect(self, redirected: Callable[[OutboxMessage], OutboxMessage]) -> None:
-        """Gives the waiting messages other targets. The next checkpoint writes all of them again."""
-        self.messages = deque(map(redirected, self.messages))
-        self.checkpoint_next = self.first
-        self.unwritten_bytes = self.unwritten_stored_bytes = 0
-        for message in self.messages:
+        """Renames the targets of the waiting messages. The next checkpoint writes all of them again."""
+        waiting = [redirected(self._for_waiting(message)) for message in self.messages.values()]
+        self.lanes, self.cursors, self.checkpoint_next = {}, {}, self.first
+        self._unwritten = self.unwritten_bytes = self.unwritten_stored_bytes = self.copied_bytes = 0
+        for message in waiting:
             self._count_unwritten(message.content, 1)
+            self._add(message, fifo=False)
+
+    def _for_waiting(self, message: OutboxMessage) -> OutboxMessage:
+        targets = set(self.targets_of(message))
+        return replace(message, recipients=tuple(one for one in message.recipients if one.queue in targets))
 
     def after(self, number: int, limit: int) -> list[OutboxMessage]:
         """Their contents may be stored ones."""
-        start = max(number + 1 - self.first, 0)
-        return list(islice(self.messages, start, start + max(limit, 0)))
+        return [self.messages[one] for one in islice(dropwhile(number.__ge__, self.messages), max(limit, 0))]
+
+    def fronts(self, after: Mapping[str, int]) -> Iterator[tuple[str, OutboxMessage]]:
+        """(target, message) for each lane, behind its number in ``after``. A long lane comes last, and delays no other.
+
+        A bridge fetches its own.
+        """
+        for target, lane in sorted(self.lanes.items(), key=lambda item: len(item[1])):
+            if target != OUTSIDE and (known := after.get(target, 0)) < lane[-1]:
+                for number in dropwhile(known.__ge__, lane):
+                    yield target, self.messages[number]
 
     def changed_rows(self, version: int) -> int:
-        rows = self.next - max(self.checkpoint_next, self.first)
+        rows = self._unwritten
         if version >= versions.LOST_MESSAGES:
             rows += rows if self._has_stand_ins else len(self.messages)
+        if self._settled_rows and self.messages and self._settled_rows[-1] > self.first:
+            rows += 2 * len(self._settled_rows)
         return rows + (self.first != self.checkpoint_first)
 
     def read_copied(self) -> None:
         """Reads the contents that ``take_changes`` needs, and keeps none. Raises DamagedError."""
-        for message in islice(reversed(self.messages), self.next - max(self.checkpoint_next, self.first)):
+        for message in islice(reversed(self.messages.values()), self._unwritten):
             whole(message)
 
     def take_changes(self, changes: RowChanges, version: int) -> None:
         """The store may have these changes, or not, at any time until ``checkpoint_written``."""
+        kinds = [Kind.OUTBOX, Kind.OUTBOX_STAND_IN] if self._has_stand_ins else [Kind.OUTBOX]
+        changes.deletes.extend([(kind, one) for one in self._settled_rows if one > self.first for kind in kinds])
         self._writing = range(max(self.checkpoint_next, self.first), self.next)
         if self.unwritten_bytes + self.unwritten_stored_bytes <= ENCODED_AT_ONCE_BYTES_MAX:
             messages = self._change(self._writing, whole)
@@ -161,41 +258,36 @@ class Outbox:
         else:
             messages = self._change(self._writing, self._in_either_row)
             changes.late.extend([LateRow(Kind.OUTBOX, one.number, partial(_row_value, one)) for one in messages])
-        kinds = [Kind.OUTBOX]
         if version >= versions.LOST_MESSAGES:
-            kinds.append(Kind.OUTBOX_STAND_IN)
-            lacking, self._has_stand_ins = messages if self._has_stand_ins else self.messages, True
+            lacking = messages if self._has_stand_ins else self.messages.values()
+            kinds, self._has_stand_ins = [Kind.OUTBOX, Kind.OUTBOX_STAND_IN], True
             changes.puts.extend([(Kind.OUTBOX_STAND_IN, one.number, stand_in_row(one)) for one in lacking])
         if self.first != self.checkpoint_first:
             changes.drop.extend([(kind, self.first) for kind in kinds])
-        self.checkpoint_first = self.first
-        self._all_taken()
+        self.checkpoint_first, self._settled_rows = self.first, []
+        self.stored_through(self.next)
+
+    def stored_through(self, next_: int) -> None:
+        """The checkpoint has all messages, and this is its next number."""
+        self.next = self.checkpoint_next = self._stored_below = next_
+        self._unwritten = self.unwritten_bytes = self.unwritten_stored_bytes = 0
 
     def checkpoint_written(self) -> None:
         # after a redirect they count as unwritten again
         self._change(range(self._writing.start, min(self._writing.stop, self.checkpoint_next)), self._in_its_row)
         self._writing = range(0)
 
-    def loaded_last(self) -> None:
-        """The last message came from its row."""
-        self._change(range(self.next - 1, self.next), self._in_its_row)
-        self._all_taken()
-
-    def _all_taken(self) -> None:
-        self.checkpoint_next = self.next
-        self.unwritten_bytes = self.unwritten_stored_bytes = 0
-
     def _change(self, numbers: range, change: Callable[[OutboxMessage], OutboxMessage]) -> list[OutboxMessage]:
         """Changes those with these numbers, which are near the end, and returns them."""
-        if not numbers:
-            return []
-        end = [self.messages.pop() for _ in range(min(self.next - numbers.start, len(self.messages)))]
-        end = [change(message) if message.number in numbers else message for message in reversed(end)]
-        self.messages.extend(end)
-        return [message for message in end if message.number in numbers]
+        end = list(takewhile(numbers.start.__le__, reversed(self.messages))) if numbers else []
+        changed = {number: change(self.messages[number]) for number in reversed(end) if number in numbers}
+        self.messages.update(changed)
+        return list(changed.values())
 
     def _in_its_row(self, message: OutboxMessage) -> OutboxMessage:
         content = message.content
+        if message.recipients:
+            message = replace(message, recipients=_shared(message.recipients))
         if type(content) is not StoredContent and size_of(content) <= KEPT_BYTES_MAX:
             return message
         read = partial(_read_content, self._rows, message.number)
@@ -207,6 +299,12 @@ class Outbox:
             return message
         read = partial(_read_moving, content.read, self._rows, message.number)
         return replace(message, content=replace(content, read=read))
+
+
+@lru_cache(maxsize=SHARED_RECIPIENTS_MAX)
+def _shared(recipients: tuple[Recipient, ...]) -> tuple[Recipient, ...]:
+    """The first of all equal lists. Most messages of a backlog have the same recipients."""
+    return recipients
 
 
 def stand_in_row(message: OutboxMessage) -> bytes:
@@ -229,58 +327,3 @@ def _read_moving(read_former: Callable[[], Content], rows: RowReader, number: in
         return read_former()
     except UnreadableError:
         return _read_content(rows, number)
-
-
-class Accepted:
-    """For each source (``outbox_name``), the number of the last message accepted from it.
-
-    The shard's owner says when a source is gone: see recovery/source_cleanup.py in the manager's core.
-    """
-
-    __slots__ = ("changed", "deleted", "last", "next_number", "numbers", "stamps", "used_ms")
-
-    def __init__(self) -> None:
-        self.last: dict[str, int] = {}
-        self.numbers: dict[str, int] = {}
-        """The key of each source's row."""
-        self.stamps: dict[str, int] = {}
-        """Of the last message, for the sources of bridges."""
-        self.used_ms: dict[str, int] = {}
-        """When each last brought something new. Rows of version 1 lack it."""
-        self.changed: set[str] = set()
-        self.deleted: list[int] = []
-        self.next_number = 1
-
-    def last_of(self, source: str) -> int:
-        """A restored outbox is at first known by its id alone: see restore.py."""
-        _, at, outbox_id = source.partition("@")
-        return self.last.get(source) or (self.last.get(at + outbox_id, 0) if at else 0)
-
-    def rename(self, source: str, name: str) -> None:
-        self.last[name], self.numbers[name] = self.last.pop(source), self.numbers.pop(source)
-        self.used_ms[name] = self.used_ms.pop(source)
-        self.changed.discard(source)
-        self.changed.add(name)
-
-    def take(self, source: str, number: int, now_ms: int, stamp: int = 0) -> None:
-        self.stamps.pop(source, None)
-        if stamp:
-            self.stamps[source] = stamp
-        if source not in self.numbers:
-            self.numbers[source] = self.next_number
-            self.next_number += 1
-        self.used_ms[source] = now_ms
-        self.last[source] = number
-        self.changed.add(source)
-
-    def use_all(self, now_ms: int) -> None:
-        self.used_ms = dict.fromkeys(self.last, now_ms)
-        self.changed.update(self.last)
-
-    def forget(self, sources: list[tuple[str, int]]) -> None:
-        for source, used_ms in sources:
-            if self.used_ms.get(source) == used_ms:
-                del self.last[source], self.used_ms[source]
-                self.stamps.pop(source, None)
-                self.changed.discard(source)
-                self.deleted.append(self.numbers.pop(source))

@@ -20,6 +20,7 @@ from shadow_nodes.core.machine.backlog.message_table import MessageTable
 from shadow_nodes.core.machine.backlog.stored_content import LARGE_BYTES, StoredContent, size_of, stored
 from shadow_nodes.core.machine.checkpoints.rows import IndexRow, RetriesRow, RowReader, TailRow
 from shadow_nodes.core.machine.diagnostics.late_deletes import LateDeletes
+from shadow_nodes.core.machine.idempotency.accepted import Accepted
 from shadow_nodes.core.machine.idempotency.attempt_fences import AttemptFenceTable
 from shadow_nodes.core.machine.idempotency.call_log import CallLog
 from shadow_nodes.core.machine.idempotency.expiring_records import Attempt, DedupWindow, Duplicate
@@ -28,7 +29,7 @@ from shadow_nodes.core.machine.ordering.fifo_groups import FifoOrder
 from shadow_nodes.core.machine.ordering.fifo_round_robin import Turns
 from shadow_nodes.core.machine.ordering.order import Order
 from shadow_nodes.core.machine.ordering.standard import StandardOrder
-from shadow_nodes.core.machine.outbox import Accepted, Outbox
+from shadow_nodes.core.machine.outbox import Outbox
 from shadow_nodes.core.machine.tasks import resuming
 from shadow_nodes.core.machine.tasks.failure_attribute import with_failure
 from shadow_nodes.core.machine.tasks.fairness_and_rate_limits import ConsumerLoad

@@ -108,6 +108,7 @@ def _header(state: State) -> HeaderRow:
         state.skipped_runs,
         state.table.held_bytes,
         state.retries_row(),
+        state.outbox.cursors,
     )
 
 
@@ -250,14 +251,13 @@ def _load_header(state: State, row: HeaderRow, reader: RowReader) -> None:
         state.receive_bars.next_number = row.retries.next_receive_bar
         state.idle_since_ms = row.retries.idle_since_ms
     state.outbox = Outbox(row.outbox_first, row.outbox_id, row.version, reader)
-    state.outbox.next = state.outbox.checkpoint_next = row.outbox_next
+    state.outbox.cursors = row.outbox_cursors
+    state.outbox.stored_through(row.outbox_next)
 
 
 def _load_outbox(state: State, number: int, value: bytes) -> None:
     if number >= state.outbox.first:
-        state.outbox.next = number
-        state.outbox.put(_decode_outbox_message(value), state.settings.fifo)
-        state.outbox.loaded_last()
+        state.outbox.load(_decode_outbox_message(value), state.settings.fifo)
 
 
 def _load_turn(state: State, place: int, value: bytes) -> None:

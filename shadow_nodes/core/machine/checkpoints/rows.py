@@ -160,6 +160,7 @@ class HeaderRow(Value, frozen=True):
     skipped_runs: dict[str, tuple[int, int]] = {}
     held_bytes: int = 0
     retries: RetriesRow | None = None
+    outbox_cursors: dict[str, int] = {}
 
 
 class AcceptedRow(Value, frozen=True):

@@ -71,7 +71,7 @@ def digest(state: State, applied: Position) -> str:
 
     table, outbox, now_ms = state.table, state.outbox, state.now_ms
     add((applied, now_ms, state.settings, state.sealed, table.next_key, state.ticked_ms))
-    add((outbox.id, outbox.first, outbox.next))
+    add((outbox.id, outbox.first, outbox.next, *sorted(outbox.cursors.items())))
     newer = state.version >= versions.WIDER_DIGESTS
     if newer:
         add((state.version, state.unix_offset_ms, state.queue, table.held_bytes))
@@ -94,7 +94,7 @@ def digest(state: State, applied: Position) -> str:
             content = table.content(message, read_ahead=False)
             read_bytes += content_bytes(content)
             add(content)
-    add_list((), len(outbox.messages), partial(_outgoing, state))
+    add_list((), min(len(outbox.messages), _outgoing_max(state)), partial(_outgoing, state))
     add(sorted(state.accepted.last.items()))
     for stamp in sorted(state.accepted.stamps.items()):
         add(stamp)
@@ -118,10 +118,14 @@ def _index(state: State) -> object:
     return replace(row, trees=row.trees[known]), items
 
 
+def _outgoing_max(state: State) -> int:
+    return MESSAGES_READ_MAX if state.version >= versions.OUTBOX_LANES else len(state.outbox.messages)
+
+
 def _outgoing(state: State) -> Iterator[OutboxMessage]:
     """Since version 3 only the first ones have their contents."""
     read_bytes = 0
-    for message in state.outbox.messages:
+    for message in islice(state.outbox.messages.values(), _outgoing_max(state)):
         if state.version >= versions.BOUNDED_PAYLOADS and read_bytes >= CONTENT_BYTES_READ_MAX:
             yield replace(message, content=Content("", group_id=message.content.group_id))
         else:

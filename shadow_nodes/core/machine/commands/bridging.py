@@ -7,8 +7,6 @@ Invariants: a source's messages are taken without gaps. The outbox has one batch
 
 from __future__ import annotations
 
-from itertools import takewhile
-
 from msgspec.structs import replace
 
 from shadow_nodes.core.machine.backlog.message import content_bytes
@@ -19,6 +17,7 @@ from shadow_nodes.core.machine.tasks import completion
 from shadow_nodes.core.machine.tasks.task_index import Task
 from shadowq.protocol import versions
 from shadowq.protocol.commands import (
+    NO_END,
     OUTSIDE,
     Accept,
     Batch,
@@ -59,8 +58,8 @@ def export(state: State, command: Export) -> Exported:
         return _divert(state, *command.divert)
     outbox, batch = state.outbox, _batch(state)
     if batch and batch[-1].number == command.delivered:
-        settings_and_upgrade.settle(state, Settle(command.delivered))
-    if all(message.target != OUTSIDE for message in outbox.messages):
+        settings_and_upgrade.settle(state, Settle(0, lanes={OUTSIDE: command.delivered}))
+    if OUTSIDE not in outbox.lanes:
         consumed = _consume(state, command.max_messages)
         for one in consumed:
             outbox.put(OutboxMessage(outbox.next, one.message_id, one.content, 0, OUTSIDE), state.settings.fifo)
@@ -71,13 +70,17 @@ def export(state: State, command: Export) -> Exported:
 
 
 def _divert(state: State, source: str, target: str) -> Exported:
-    """The batch keeps its place in the outbox, and the owner delivers it. No bridge sees it again."""
+    """The owner delivers the batch, and no bridge sees it again. Before version 5 it keeps its place in the outbox."""
 
     def diverted(one: OutboxMessage) -> OutboxMessage:
         return replace(one, target=target, source=source, sent_ms=state.now_ms) if one.target == OUTSIDE else one
 
-    batch = [whole(message) for message in state.outbox.messages if message.target == OUTSIDE]
-    if batch:
+    batch = list(map(whole, state.outbox.lane(OUTSIDE)))
+    if batch and state.version >= versions.OUTBOX_LANES:
+        for message in batch:
+            state.outbox.put_again(diverted(message), state.settings.fifo)
+        state.outbox.settle({OUTSIDE: NO_END})
+    elif batch:
         state.outbox.redirect(diverted)
     return Exported(batch)
 
@@ -104,5 +107,6 @@ def _consume(state: State, count: int) -> list[Received]:
 
 
 def _batch(state: State) -> list[OutboxMessage]:
-    """Empty while messages for other queues are before it: the outbox is settled in order."""
-    return list(takewhile(lambda message: message.target == OUTSIDE, state.outbox.messages))
+    """Before version 5 it is empty while messages for other queues are before it: the outbox is settled in order."""
+    batch = state.outbox.lane(OUTSIDE)
+    return batch if state.version >= versions.OUTBOX_LANES or (batch and batch[0].number == state.outbox.first) else []

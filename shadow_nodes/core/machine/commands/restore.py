@@ -13,12 +13,15 @@ from msgspec.structs import replace
 
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import lost_messages
+from shadowq.protocol import versions
 from shadowq.protocol.commands import (
+    NO_END,
     NO_QUEUE_RECORD,
     NO_REPLICA_SET,
     OUTBOX_NAME,
     OUTSIDE,
     OutboxMessage,
+    Recipient,
     Restore,
     outbox_name,
 )
@@ -30,7 +33,7 @@ def restore(state: State, command: Restore) -> None:
     state.settings = replace(state.settings, version=0)  # that record may be older than the end of the log
     state.outbox.id = _outbox_id(outbox_name(command.origin, state.outbox.id), command.cut)
     if command.new_name:
-        state.outbox.redirect(lambda message: replace(message, target=_new_target(message, command)))
+        _rename_targets(state, command)
         # deadlines make dead letters before the first owner has logged the new settings
         dead_letter_queue = command.targets.get(state.settings.dead_letter_queue, "")
         state.settings = replace(state.settings, dead_letter_queue=dead_letter_queue)
@@ -41,6 +44,24 @@ def restore(state: State, command: Restore) -> None:
             state.index.inherited_below = state.table.next_key
     for source in list(filter(OUTBOX_NAME.fullmatch, state.accepted.last)):  # others, such as replays, keep their names
         state.accepted.rename(source, outbox_name("", _outbox_id(source, command.cut)))
+
+
+def _rename_targets(state: State, command: Restore) -> None:
+    """Since version 5, messages that return get new numbers: the queue may have taken higher ones from itself."""
+    outbox, names = state.outbox, command.targets
+    left_out = outbox.lanes.keys() - names.keys() - {OUTSIDE} if state.version >= versions.OUTBOX_LANES else set()
+    returning = [one for one in outbox.messages.values() if one.target in left_out and not one.copy]
+    outbox.settle(dict.fromkeys(left_out, NO_END))  # the groups that this opens are blocked again below
+
+    def renamed(message: OutboxMessage) -> OutboxMessage:
+        known = (
+            Recipient(names[one.queue], one.subscription, names.get(one.fallback, "")) for one in message.recipients
+        )
+        return replace(message, target=_new_target(message, command), recipients=tuple(known))
+
+    outbox.redirect(renamed)
+    for message in returning:
+        outbox.put_again(message, state.settings.fifo, target=command.new_name)
 
 
 def _new_target(message: OutboxMessage, command: Restore) -> str:

@@ -10,7 +10,7 @@ from shadow_nodes.core.machine.idempotency.call_log import Record, SentItem
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import dependencies, enqueue
 from shadowq.protocol import versions
-from shadowq.protocol.commands import Accept, Content, Recur, Refusal, Send, Sent, Submit
+from shadowq.protocol.commands import Accept, Content, Publish, Published, Recur, Refusal, Send, Sent, Submit
 from shadowq.protocol.limits import VISIBILITY_TIMEOUT_MAX_MS
 
 SWEPT_PER_SEND_MAX = 20
@@ -53,7 +53,8 @@ def _send_unsettled(state: State, command: Send, settled: list[SentItem | None],
 def _send_standard(state: State, command: Send, session: int, counter: int) -> Sent | None:
     batch: dependencies.Batch = []
     if not isinstance(command, Submit):
-        if len(command.messages) > 1 and only_stores(state) and ask_for_nothing(command.messages):
+        is_plain = len(command.messages) > 1 and type(command) is not Publish
+        if is_plain and only_stores(state) and ask_for_nothing(command.messages):
             memory_window.add_visible(state, state.table.make_visible(command.messages, session, counter, state.now_ms))
             return None
         for index, content in enumerate(command.messages):
@@ -105,6 +106,8 @@ def recur(state: State, command: Recur, session: int, counter: int) -> bool:
 
 def _add(state: State, content: Content, message_id: tuple[int, int, int], batch: dependencies.Batch) -> int:
     """Adds a message that was sent to this queue, and returns its key."""
+    if type(content) is Published:
+        return fan_out.publish_to_topic(state, content, message_id)
     settings = state.settings
     if content.group_id or content.task:
         enqueue.need_task_mode(state, content)

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from msgspec.structs import replace
-
 from shadow_nodes.core.machine import retention_and_purge
 from shadow_nodes.core.machine.diagnostics.late_deletes import LateDeletes
 from shadow_nodes.core.machine.idempotency import retries
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import priority_lanes
 from shadowq.protocol import versions
-from shadowq.protocol.commands import Configure, ReplicaSet, Settle, Upgrade
+from shadowq.protocol.commands import Configure, Recipient, ReplicaSet, Settle, Upgrade
 from shadowq.protocol.errors import UnreadableError
 from shadowq.protocol.recovery import was_recovered
 
@@ -99,16 +97,19 @@ def upgrade(state: State, command: Upgrade) -> None:
     if state.version >= versions.RISING_NUMBERS:
         state.table.counts_bytes = True
         state.table.next_key = max(state.table.next_key, state.unused_number)
-        state.outbox.skip_to(state.unused_number)
+        state.outbox.skip_to(state.unused_number, even_if_used=state.version >= versions.OUTBOX_LANES)
 
 
 def settle(state: State, command: Settle) -> None:
-    outbox = state.outbox
-    if command.instead and state.version >= versions.DEAD_LETTER_RETARGETING:
-        for message in outbox.after(0, command.through + 1 - outbox.first):
-            if message.target == command.missing and not message.copy:
-                outbox.put(replace(message, number=outbox.next, target=command.instead), state.settings.fifo)
-    for group_id in outbox.settle(command.through):
+    outbox, missing = state.outbox, command.missing
+    if missing and state.version >= versions.DEAD_LETTER_RETARGETING:
+        for message in outbox.lane(missing, command.lanes.get(missing, command.through)):
+            if command.instead and not message.copy:
+                outbox.put_again(message, state.settings.fifo, target=command.instead)
+            for one in message.recipients:
+                if one.queue == missing and one.fallback:
+                    outbox.put_again(message, fifo=False, recipients=(Recipient(one.fallback, one.subscription),))
+    for group_id in outbox.settle(command.lanes or dict.fromkeys(outbox.lanes, command.through)):
         outbox_changed(state, group_id)
     if state.version >= versions.RISING_NUMBERS:
         state.outbox.skip_to(state.unused_number)

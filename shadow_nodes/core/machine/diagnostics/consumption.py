@@ -1,10 +1,11 @@
 """How messages leave a queue, for ``shadowq doctor`` and ``shadowq why``.
 
-Invariant: nothing changes. It looks at every plain message in flight, but only at the first tasks and outbox messages.
+Invariant: nothing changes. It looks at every plain message in flight, but only at the first tasks.
 """
 
 from __future__ import annotations
 
+from heapq import nsmallest
 from itertools import islice
 
 from shadow_nodes.core.machine.state import State
@@ -35,6 +36,7 @@ def consumption(state: State, summary: Summary, now_ms: int) -> Consumption:
 
 
 def _outgoing(state: State) -> Outgoing | None:
-    messages = state.outbox.messages
-    targets = {message.target for message in islice(messages, LOOKED_AT_MAX)}
-    return Outgoing(len(messages), state.outbox.first, sorted(targets)) if messages else None
+    outbox = state.outbox
+    oldest = nsmallest(LOOKED_AT_MAX, outbox.lanes.items(), key=lambda item: item[1][0])
+    lanes = {target: (lane[0], len(lane)) for target, lane in oldest}
+    return Outgoing(len(outbox.messages), outbox.first, sorted(lanes), lanes, outbox.copied_bytes) if lanes else None

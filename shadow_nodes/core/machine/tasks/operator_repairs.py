@@ -31,7 +31,7 @@ def repair(state: State, command: Repair) -> Items | Refused:
     enqueue.adopt_within_budget(state, all_of_it=True)
     if state.plain_count:
         return Refused(Refusal.ADOPTING)
-    if command.act is Act.MOVE and len(state.outbox.messages) >= OUTBOX_FULL_MESSAGES:
+    if command.act is Act.MOVE and state.outbox.moving >= OUTBOX_FULL_MESSAGES:
         return Refused(Refusal.OUTBOX_FULL)
     source = f"repair/{command.job}"
     done = state.accepted.last.get(source, -1)

@@ -104,7 +104,7 @@ def _due(timers: Tree[tuple[int, T], Any], until_ms: int, budget: int) -> Iterat
 
 
 def _outbox_is_full(state: State) -> bool:
-    return len(state.outbox.messages) >= OUTBOX_FULL_MESSAGES
+    return state.outbox.moving >= OUTBOX_FULL_MESSAGES
 
 
 def _may_release(state: State) -> bool:

@@ -33,7 +33,7 @@ def _report_one(state: State, key: int, number: int, report: WorkReport) -> Refu
     ):
         return Refusal.NOT_IN_FLIGHT  # or a heartbeat that comes late would end the wait for a retry
     if report.course is Course.FAIL:
-        if len(state.outbox.messages) >= OUTBOX_FULL_MESSAGES:
+        if state.outbox.moving >= OUTBOX_FULL_MESSAGES:
             return Refusal.OUTBOX_FULL
         task = enqueue.as_task(state, message)
         if state.version >= versions.TASK_FAILURES and task.reported < number:

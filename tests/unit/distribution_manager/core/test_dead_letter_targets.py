@@ -100,7 +100,7 @@ def test_the_new_dead_letter_queue_may_have_accepted_later_copies_already() -> N
     site.create("new")
     site.fail("poison")
     site.send("later")
-    assert site.held() == {"q": ["later"], "new": ["poison", "later"], "outbox": ["poison", "later"]}
+    assert site.held() == {"q": ["later"], "new": ["poison", "later"], "outbox": ["poison"]}
     site.set_policy("new")
     assert site.held() == {"q": ["later"], "new": ["poison", "later", "poison"]}
 

@@ -23,7 +23,7 @@ class Queues:
         self.ended = ""
 
     async def summarize_all(self, queue: QueueMetadata) -> Any:
-        return {queue.home: SimpleNamespace(outbox=5, ready=0, held=0)}
+        return {queue.home: SimpleNamespace(moving=5, ready=0, held=0)}
 
     async def execute(self, queue: QueueMetadata, shard: str, command: Any, principal: Any) -> Any:
         return 1, 1, Redriven(0, 0)
@@ -49,14 +49,14 @@ async def test_a_task_fails_only_if_the_target_queue_is_certainly_deleted() -> N
 
 
 async def test_a_task_moves_large_messages_a_few_at_a_time() -> None:
-    summary = SimpleNamespace(outbox=0, ready=1_000, held=1_000, held_bytes=1_000 * MIB)
+    summary = SimpleNamespace(moving=0, ready=1_000, held=1_000, held_bytes=1_000 * MIB)
 
     class LargeMessages(Queues):
         async def summarize_all(self, queue: QueueMetadata) -> Any:
             return {queue.home: summary}
 
         async def execute(self, queue: QueueMetadata, shard: str, command: Any, principal: Any) -> Any:
-            summary.outbox += command.max_messages
+            summary.moving += command.max_messages
             return 1, 1, Redriven(command.max_messages, 1)
 
     runner: Any = SimpleNamespace(exists=lambda name: True, any_unreadable=lambda: False)
@@ -64,4 +64,4 @@ async def test_a_task_moves_large_messages_a_few_at_a_time() -> None:
     redrive = _RedriveRun(runner, queues, QUEUE, TASK)
     for _ in range(20):
         await redrive._step()
-    assert 0 < summary.outbox * MIB < CHECKPOINT_COPIED_BYTES_MAX
+    assert 0 < summary.moving * MIB < CHECKPOINT_COPIED_BYTES_MAX

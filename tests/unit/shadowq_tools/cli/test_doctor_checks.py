@@ -212,7 +212,7 @@ def test_an_outbox_is_named_if_it_stands_still_or_piles_up() -> None:
         return look
 
     assert found(outbox(7), outbox(8)) == found(healthy(), outbox(7)) == []
-    assert found(outbox(7), outbox(7, 9)) == found(outbox(7, 19_000), outbox(8, 19_000)) == [("outbox", "orders")]
+    assert found(outbox(7), outbox(7, 9)) == found(outbox(7, 59_000), outbox(8, 59_000)) == [("outbox", "orders")]
     assert found(outbox(7, target=OUTSIDE)) == [("bridge", "orders")]
     (finding,) = diagnose(outbox(7), outbox(7))
     assert "Create a missing one again" in finding.remedy, "shadowq why only says that there is no such queue"

@@ -412,7 +412,7 @@ class Reference:
         self.forget_purged()
         if self.version > 1:
             self.next_key = max(self.next_key, self.now << 10)
-            self.raise_outbox_number()
+            self.raise_outbox_number(even_if_used=self.version >= 5)
 
     def forget_purged(self) -> None:
         if self.version > 1:
@@ -452,8 +452,8 @@ class Reference:
     def blocking(self) -> list[OutboxMessage]:
         return [message for message in self.outbox if message.redriven or self.version < 3]
 
-    def raise_outbox_number(self) -> None:
-        if not self.outbox:
+    def raise_outbox_number(self, *, even_if_used: bool = False) -> None:
+        if even_if_used or not self.outbox:
             self.next_number = max(self.next_number, self.now << 10)
 
     def redrive(self, command: Redrive, *_: Any) -> Redriven:
