@@ -105,7 +105,7 @@ def lagging(*, behind: bool = False) -> dict[str, Any]:
 @pytest.mark.slow
 @pytest.mark.parametrize("trouble", [lagging(behind=True), report(replica=None)], ids=["behind", "late"])
 def test_the_waits_of_a_rolling_restart_do_not_pass_just_after_a_snapshot(answers, trouble):
-    (wait_s,) = re.findall(r"status --wait-s (\d+)", (TEMPLATES / "install.sh").read_text())
+    (wait_s,) = re.findall(r"status --wait-s (\d+)", (TEMPLATES / "services.sh").read_text())
     looks_current = [lagging()] * int(2 * LAG_MS_MAX / 1000 / STATUS_POLL_S)
     answers(*[*looks_current, trouble] * 100)
     assert {main([*COMMAND[:-1], wait_s]) for _ in range(15)} == {1}
