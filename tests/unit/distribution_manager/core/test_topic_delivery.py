@@ -1,0 +1,153 @@
+"""Copies on their way from a topic, with the real cores in virtual time."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from distribution_manager.core.cluster.manager_messages import Verdict
+from distribution_manager.core.cluster.records import ShardRecord, encode_record, meta_key, queue_key, shard_record_key
+from distribution_manager.core.shard import summaries
+from shadow_nodes.core import response_size, salvage
+from shadowq.protocol.commands import (
+    Accept,
+    Command,
+    Heading,
+    Publish,
+    Published,
+    Receive,
+    Recipient,
+    Refusal,
+    Refused,
+    Settle,
+    decode_entry,
+)
+from shadowq.protocol.node_messages import Append
+from shadowq.protocol.salvage import Cut, Place, Salvage
+from tests.cluster.cluster import SHARD
+from tests.cluster.virtual_cluster import World
+
+
+class Site:
+    def __init__(self, *names: str) -> None:
+        self.world = world = World(managers=2, name="topic:t")
+        self.shards: dict[str, str] = {}
+        self.stuck: set[str] = set()
+        self.entries: dict[tuple[str, int], list[Command]] = {}
+        for name in names:
+            queue = replace(world.queue, queue_id=f"{0xF0 + len(self.shards):016x}", name=name)
+            shard = self.shards[name] = queue.home
+            world.put(shard_record_key(shard), encode_record(ShardRecord(primary="a", replicas=world.record.replicas)))
+            world.put(meta_key(queue.queue_id), encode_record(queue))
+            world.put(queue_key(name), queue.queue_id.encode())
+        world.loses = self._loses
+        world.run(1_000)
+
+    def _loses(self, source: str, target: str, message: object) -> bool:
+        if isinstance(message, Append):
+            for entry in map(decode_entry, message.entries):
+                self.entries[message.shard, entry.seq] = [one.command for one in entry.operations]
+        return isinstance(message, Append) and message.shard in map(self.shards.get, self.stuck)
+
+    def mend(self) -> None:
+        """Links lose nothing unless they break."""
+        self.stuck.clear()
+        for node in "abc":
+            self.world.crash(node)
+            self.world.start(node)
+
+    def publish(self, body: str, *recipients: Recipient, **how: object) -> object:
+        named = recipients or tuple(map(Recipient, self.shards))
+        command = Publish([Published(body, recipients=named, heading=Heading("arn:aws:sns:r:0:t"))], 1, **how)
+        verdict, result, _ = self.world.ask(command)
+        assert verdict is Verdict.DONE
+        return result
+
+    def held(self, name: str) -> list[str]:
+        replica = self.world.nodes["a"].core.replicas.get(self.shards[name])
+        return [one.content.body for one in replica.machine.browse()] if replica else []
+
+    def logged(self, shard: str, kind: type) -> list[list[Command]]:
+        return [one for (where, _), one in self.entries.items() if where == shard and kind in map(type, one)]
+
+
+def test_a_stuck_subscriber_delays_no_other_and_gets_everything_later() -> None:
+    site, bodies = Site("stuck", "well"), [str(number) for number in range(30)]
+    site.publish(bodies[0])
+    site.world.run(500)
+    site.stuck.add("stuck")
+    for count, body in enumerate(bodies[1:], 2):
+        site.publish(body)
+        site.world.run(20)
+        assert site.held("well") == bodies[:count]
+        site.world.run(500)
+    assert site.held("stuck") == bodies[:1]
+    owner = site.world.record.owner.manager
+    site.world.crash(owner)
+    site.world.start(owner)
+    site.mend()
+    site.world.run(30_000)
+    assert site.held("stuck") == site.held("well") == bodies
+    assert site.world.ask(None)[2].outbox == 0
+
+
+@pytest.mark.parametrize(("bound", "value"), [("OUTBOX_MESSAGES_MAX", 3), ("OUTBOX_COPIED_BYTES_MAX", 300)])
+def test_at_the_bound_publishes_are_refused_and_nothing_is_dropped(
+    bound: str, value: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(summaries, bound, value)
+    site = Site("stuck")
+    site.stuck.add("stuck")
+    assert [site.publish(letter * 100) for letter in "abcd"] == [None, None, None, Refused(Refusal.OUTBOX_FULL)]
+    site.mend()
+    site.world.run(30_000)
+    assert site.publish("e") is None
+    site.world.run(100)
+    assert [body[0] for body in site.held("stuck")] == list("abce")
+
+
+def test_copies_for_a_missing_queue_go_to_its_fallback_or_nowhere() -> None:
+    site = Site("dead", "well")
+    site.publish("kept", Recipient("gone", "", "dead"), Recipient("well"))
+    site.publish("dropped", Recipient("gone"))
+    site.world.run(1_000)
+    assert (site.held("dead"), site.held("well"), site.world.ask(None)[2].outbox) == (["kept"], ["kept"], 0)
+
+
+@pytest.mark.parametrize("attempts", [(1, 2), (2, 1), (0, 0), (1, 1)])
+def test_a_retried_publish_is_copied_once(attempts: tuple[int, int]) -> None:
+    site = Site("a")
+    for attempt in attempts:
+        site.publish("once", calls=b"c" * 12, attempt=attempt)
+    site.world.run(500)
+    assert site.held("a") == ["once"]
+
+
+def test_a_waiting_receive_joins_the_entry_of_its_copy_and_one_settle_serves_all_lanes() -> None:
+    site = Site(*"abc")
+    site.publish("first")
+    site.world.run(1_000)
+    manager, got = site.world.managers["m1"], []
+    for wait_ms in (0, 5_000):
+        manager.submit(site.shards["a"], Receive(10), wait_ms, lambda _, __, batch, ___: got.extend(batch.messages))
+        site.world.run(500)
+    site.entries.clear()
+    site.publish("second")
+    site.world.run(1_000)
+    assert [one.content.body for one in got] == ["first", "second"]
+    assert [list(map(type, entry)) for entry in site.logged(site.shards["a"], Accept)] == [[Accept, Receive]]
+    assert [sorted(settle.lanes) for (settle,) in site.logged(SHARD, Settle)] == [list("abc")]
+
+
+def test_a_salvage_finds_each_waiting_copy_though_a_page_ends_among_them(monkeypatch: pytest.MonkeyPatch) -> None:
+    site = Site(*"abcde")
+    site.stuck.update("abcde")
+    for body in "xy":
+        site.publish(body * 1_000)
+    monkeypatch.setattr(response_size, "ENTRY_BYTES_MAX", 2_000)
+    node, place, found = site.world.nodes["a"], Place(), []
+    while place is not None:
+        page = salvage.salvage(node.core.replicas[SHARD], node.store, Salvage(SHARD, Cut(), place), node.now())
+        found += [one.message.content.body[0] + target for one, target in page.found]
+        place = page.place
+    assert found == [body + name for body in "xy" for name in "abcde"]

@@ -1,0 +1,117 @@
+"""The topic service: changes that arrive together, and managers whose record of a topic is old."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+
+import pytest
+
+from distribution_manager.access.principals import Principal
+from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
+from distribution_manager.queues import topics as module
+from distribution_manager.queues.errors import (
+    CopiesWaitError,
+    InvalidQueueNameError,
+    SubscriptionDiffersError,
+    TooManySubscriptionsError,
+)
+from distribution_manager.queues.retry_headers import NO_INVOCATION
+from distribution_manager.queues.topics import TopicService
+from shadowq.protocol.commands import Content, Upgrade
+from shadowq.protocol.topics import SUBSCRIPTIONS_MAX
+from shadowq.protocol.versions import NEWEST
+from tests.unit.distribution_manager.memory_manager import start_memory_manager
+
+ASKER = (Principal("me"), {})
+
+
+class Site:
+    async def start(self) -> None:
+        self.manager = await start_memory_manager()
+        self.manager.core.env.version = NEWEST
+        self.topics = TopicService(self.manager.queues)
+        self.first = await self.topics.create("topic:t", {}, {}, ASKER, NO_INVOCATION)
+        self.manager._apply(self.first.home, Upgrade(NEWEST))
+
+    async def subscribe(self, name: str, **given: object):
+        await self.manager.queues.create_queue(name, {}, {})
+        return await self.topics.subscribe(self.first, name, f"arn:{name}", given, ASKER)
+
+    async def publish(self, body: str) -> None:
+        """By the record as it was before any subscription."""
+        await self.topics.publish(self.first, [(Content(body), "")], ASKER, NO_INVOCATION)
+
+    def held(self, name: str) -> list[str]:
+        return [one.content.body for one in self.manager.machine(self.manager.find(name).home).browse()]
+
+
+@pytest.fixture
+async def site() -> AsyncIterator[Site]:
+    site = Site()
+    await site.start()
+    yield site
+    await site.manager.coordination.stop()
+
+
+async def test_a_manager_with_an_old_record_obeys_acknowledged_changes_without_etcd(site: Site) -> None:
+    subscription = await site.subscribe("a", raw=True)
+    await site.publish("for a")
+    await site.topics.unsubscribe(site.first, subscription.id)
+    await site.subscribe("b", raw=True)
+    site.manager.coordination.transact = None
+    await site.publish("for b")
+    assert (site.held("a"), site.held("b")) == (["for a"], ["for b"])
+
+
+async def test_a_repeated_subscribe_puts_in_force_what_an_interrupted_one_has_written(site: Site) -> None:
+    await site.manager.queues.create_queue("a", {}, {})
+    execute = site.manager.queues.execute
+
+    async def hang_up(*_: object) -> None:
+        raise asyncio.CancelledError
+
+    site.manager.queues.execute = hang_up
+    with pytest.raises(asyncio.CancelledError):
+        await site.subscribe("a", raw=True)
+    site.manager.queues.execute = execute
+    assert [await site.subscribe("a", raw=True)] == subscriptions_of(site.manager.find("topic:t").attributes)
+    await site.publish("seen")
+    assert site.held("a") == ["seen"]
+
+
+async def test_changes_that_wait_together_are_written_together_and_fail_alone(site: Site) -> None:
+    names = [f"q{number}" for number in range(SUBSCRIPTIONS_MAX + 1)]
+    for name in names:
+        await site.manager.queues.create_queue(name, {}, {})
+    calls = [(name, {}) for name in names] + [("q0", {}), ("q0", {"raw": True})]
+    subscribing = (site.topics.subscribe(site.first, name, "arn", given, ASKER) for name, given in calls)
+    *made, too_many, same, other = await asyncio.gather(*subscribing, return_exceptions=True)
+    topic = site.manager.find("topic:t")
+    assert sorted(made, key=lambda one: one.queue) == subscriptions_of(topic.attributes)
+    assert (type(too_many), same, type(other)) == (TooManySubscriptionsError, made[0], SubscriptionDiffersError)
+    assert topic.version <= 3
+
+
+async def test_a_topic_is_not_deleted_while_acknowledged_copies_wait(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "DELIVERY_WAIT_S", 0)
+    await site.subscribe("a", raw=True)
+    with monkeypatch.context() as stuck:
+        stuck.setattr(site.manager, "_deliver_outbox", lambda shard: None)
+        await site.publish("kept")
+        with pytest.raises(CopiesWaitError):
+            await site.topics.delete(site.first, ASKER)
+    await site.publish("later")
+    await site.topics.delete(site.first, ASKER)
+    assert (site.held("a"), site.topics.listed()) == (["kept", "later"], [])
+
+
+async def test_a_topic_is_no_queue(site: Site) -> None:
+    queues = site.manager.queues
+    assert await queues.find_queue("topic:t") is None is queues.open_known_queue("topic:t", "SendMessage", *ASKER)
+    with pytest.raises(InvalidQueueNameError):
+        await queues.open_queue("topic:t", "ReceiveMessage", *ASKER)
+    with pytest.raises(InvalidQueueNameError):
+        await queues.create_queue("topic:u", {}, {})
