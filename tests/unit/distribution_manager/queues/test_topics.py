@@ -51,7 +51,7 @@ async def site() -> AsyncIterator[Site]:
     site = Site()
     await site.start()
     yield site
-    await site.manager.coordination.stop()
+    await site.manager.coordination.close()
 
 
 async def test_a_manager_with_an_old_record_obeys_acknowledged_changes_without_etcd(site: Site) -> None:
