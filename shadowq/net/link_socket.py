@@ -120,12 +120,6 @@ class LinkSocket(asyncio.Protocol):
         self._heard_s, self._pinged = self._loop.time(), False
         if not self._unread:
             self._progress_s = self._heard_s
-            if (start := _content_start(data)) and not self._reading.done():
-                try:
-                    self._deliver(data[start:])
-                except Exception as error:
-                    self._fail(error)
-                return
         self._unread += data
         if self._reading.done():
             self.transport.pause_reading()
@@ -151,7 +145,9 @@ class LinkSocket(asyncio.Protocol):
                 elif kind == _CLOSE:
                     self._end(f"{frame[2:].decode(errors='replace') or 'closed'} ({int.from_bytes(frame[:2])})")
         except Exception as error:
-            self._fail(error)
+            if self._reading.done():
+                raise
+            self._reading.set_exception(error)
 
     def _deliver(self, frame: bytes) -> None:
         if frame[:1] != MARK:
@@ -164,11 +160,6 @@ class LinkSocket(asyncio.Protocol):
             elif self._heard_s - self._fragments_reported_s >= PULSE_INTERVAL_MS / 1000:
                 self._fragments_reported_s = self._heard_s
                 self.on_progress()
-
-    def _fail(self, error: Exception) -> None:
-        if self._reading.done():
-            raise error
-        self._reading.set_exception(error)
 
     def _end(self, reason: str) -> None:
         self.ended = self.ended or reason
@@ -204,22 +195,6 @@ def _warn_once_of_congestion_control() -> None:
         "this process may not choose TCP CUBIC, so busy links may be slower: add cubic to the sysctl "
         "net.ipv4.tcp_allowed_congestion_control"
     )
-
-
-def _content_start(data: bytes) -> int:
-    """Mostly a read is one whole frame below 64 KiB, which needs no buffer. 0: this one needs ``take_frame``."""
-    if len(data) < _MEDIUM.size or data[0] != _BINARY:
-        return 0
-    start, size = 2, data[1] & ~_MASKED
-    if size == _TWO_BYTES:
-        start, size = 4, data[2] << 8 | data[3]
-    elif size == _EIGHT_BYTES:
-        return 0
-    if data[1] & _MASKED:
-        start += 4
-        if data[start - 4 : start] != _ZERO_MASK:
-            return 0
-    return start if len(data) == start + size else 0
 
 
 def take_frame(data: bytearray) -> tuple[int, bytes] | None:

@@ -18,7 +18,6 @@ from aiohttp import web
 from shadowq.net.link_listener import BoundedRunner
 from shadowq.net.link_socket import (
     LinkSocket,
-    _content_start,
     _warn_once_of_congestion_control,
     accept_link,
     set_congestion_control,
@@ -83,12 +82,13 @@ def test_a_frame_that_arrives_byte_by_byte(head: bytes) -> None:
 
 @pytest.mark.parametrize("size", [2, 125, 126, 127, 65_535])
 @pytest.mark.parametrize("mask", [b"", bytes(4), b"mask"])
-def test_only_one_whole_frame_skips_the_buffer(size: int, mask: bytes) -> None:
+def test_only_a_whole_frame_is_taken(size: int, mask: bytes) -> None:
     head = bytes([0x82, min(size, 126) | (0x80 if mask else 0)]) + (size.to_bytes(2) if size > 125 else b"") + mask
     frame = head + bytes(size)
-    assert take_frame(bytearray(frame)) is not None
-    assert _content_start(frame) == (0 if any(mask) else len(head))
-    assert not any(map(_content_start, [frame[:-1], frame + b"\x82", head, b"\x89" + frame[1:]]))
+    assert not any(take_frame(bytearray(part)) for part in (head, frame[:-1]))
+    data = bytearray(frame + b"\x82")
+    assert take_frame(data) == (0x82, ((mask or bytes(4)) * size)[:size])
+    assert data == b"\x82"
 
 
 @pytest.mark.parametrize("head", [b"\x81\0", b"\x02\0", b"\x89\x7e", b"\x82\x7f" + b"\xff" * 8])
