@@ -26,12 +26,9 @@ class Histogram:
         self.sum += value
 
     def observe(self, *values: float) -> None:
-        if any(values):
-            self.sum += sum(values)
-            for value in values:
-                self._counts[bisect_left(self._bounds, value)] += 1
-        else:  # a flood's refusals
-            self._counts[bisect_left(self._bounds, 0)] += len(values)
+        self.sum += sum(values)
+        for value in values:
+            self._counts[bisect_left(self._bounds, value)] += 1
 
     def add_exemplar(self, exemplar: Exemplar) -> None:
         """Each bucket keeps its last one."""
