@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import ssl
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from io import BytesIO
-from typing import Any
+from typing import Any, TypeVar
 
 import aiohttp
 
@@ -20,6 +21,8 @@ from shadowq.protocol.limits import FIRST_BODY_BYTES_MAX, MIB
 ANSWER_BYTES_MAX = 64 * MIB
 """More than any page of a log, or the list of all queues, needs."""
 _ERRORS = (aiohttp.ClientError, OSError, TimeoutError)
+
+T = TypeVar("T")
 
 
 class PeerHttp:
@@ -41,14 +44,9 @@ class PeerHttp:
         query: Mapping[str, str] | None = None,
     ) -> tuple[int, bytes]:
         """Status and body of the response of the first endpoint that gives one. Raises OSError if none does."""
-        reason = f"{address} has no address in DNS"
-        for endpoint in await self._endpoints(address):
-            try:
-                return await self.ask_endpoint(endpoint, method, path, timeout_s, body=body, query=query)
-            except OSError as error:
-                reason = str(error)
-        self.resolver.forget(address)
-        raise OSError(reason)
+        return await self._first(
+            address, lambda endpoint: self.ask_endpoint(endpoint, method, path, timeout_s, body=body, query=query)
+        )
 
     async def call(self, address: str, request: Request[Any], timeout_s: float) -> tuple[int, bytes]:
         """As ``ask``, for a route of the admin API."""
@@ -76,25 +74,24 @@ class PeerHttp:
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         """A response of any length, of the first endpoint that gives one. Raises OSError, also while it is read."""
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=silence_s, sock_read=silence_s)
-        reason = f"{address} has no address in DNS"
+        request = partial(self._request, method="GET", path=path, bounds=timeout, body=b"", query=query)
         async with AsyncExitStack() as stack:
-            for endpoint in await self._endpoints(address):
-                try:
-                    request = self._request(endpoint, "GET", path, timeout, body=b"", query=query)
-                    response = await stack.enter_async_context(request)
-                except OSError as error:
-                    reason = str(error)
-                else:
-                    yield response
-                    return
-        self.resolver.forget(address)
-        raise OSError(reason)
+            yield await self._first(address, lambda endpoint: stack.enter_async_context(request(endpoint)))
 
-    async def _endpoints(self, address: str) -> Sequence[Endpoint]:
+    async def _first(self, address: str, attempt: Callable[[Endpoint], Awaitable[T]]) -> T:
+        """Tries the address's endpoints in turn. Raises OSError if all fail."""
         try:
-            return await self.resolver.resolve(address)
+            endpoints = await self.resolver.resolve(address)
         except ProtocolError as error:
             raise OSError(str(error)) from error
+        reason = f"{address} has no address in DNS"
+        for endpoint in endpoints:
+            try:
+                return await attempt(endpoint)
+            except OSError as error:
+                reason = str(error)
+        self.resolver.forget(address)
+        raise OSError(reason)
 
     @asynccontextmanager
     async def _request(
