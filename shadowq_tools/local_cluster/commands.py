@@ -7,8 +7,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from shadowq.client.admin import ClusterError
-from shadowq_tools.local_cluster.embedded_etcd import ELECTION_MS, EmbeddedEtcdError, etcd_command
+from shadowq_tools.local_cluster.embedded_etcd import ELECTION_MS, etcd_command
 from shadowq_tools.local_cluster.plan import STREAM_PORTS
 from shadowq_tools.local_cluster.ports import LOOPBACK
 from shadowq_tools.local_cluster.state import SECRET_FILE, ClusterState, Member
@@ -45,12 +44,7 @@ class Commands:
             f"http://{LOOPBACK}:{member.ports['client']}",
             DISTANT_ELECTION_MS if member.region else ELECTION_MS,
         )
-        try:
-            command = etcd_command(
-                member.name, data_dir, url, member.ports["peer"], cluster=peers, election_ms=election_ms
-            )
-        except EmbeddedEtcdError as error:
-            raise ClusterError(str(error)) from error
+        command = etcd_command(member.name, data_dir, url, member.ports["peer"], cluster=peers, election_ms=election_ms)
         return [*command, "--initial-cluster-state=existing"] if member.joins else command
 
     def node(self, state: ClusterState, member: Member, data_dir: Path) -> list[str]:

@@ -13,14 +13,14 @@ import importlib.util
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from shadowq.client.admin import ClusterError
 from shadowq.runtime.private_files import make_private_directory
-from shadowq_tools.local_cluster.ports import free_ports
+from shadowq_tools.local_cluster.ports import free_ports, is_free
 from shadowq_tools.local_cluster.processes import ProcessState, identify, spawn, state_of
 
 START_TIMEOUT_S = 20.0
@@ -39,7 +39,7 @@ ELECTION_MS = 200
 assert ELECTION_MS >= 5 * HEARTBEAT_MS, "etcd requires this"
 
 
-class EmbeddedEtcdError(Exception):
+class EmbeddedEtcdError(ClusterError):
     """The message is one line that says what to do or where to look."""
 
 
@@ -92,12 +92,8 @@ def etcd_command(
 
 def require_free(port: int) -> None:
     """Raises EmbeddedEtcdError if the port is taken: another etcd there would answer instead of ours."""
-    with socket.socket() as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind(("127.0.0.1", port))
-        except OSError as error:
-            raise EmbeddedEtcdError(f"etcd did not start: port {port}: {ADDRESS_IN_USE} ({error})") from error
+    if not is_free(port):
+        raise EmbeddedEtcdError(f"etcd did not start: port {port}: {ADDRESS_IN_USE}")
 
 
 class EmbeddedEtcd:
