@@ -124,26 +124,16 @@ class SqsClient:
         **request: object,
     ) -> dict[str, Any]:
         """Raises RefusedError or UnavailableError. After a hang-up, the answer may be empty."""
-        if (test := os.environ.get(SQS_REDIRECT)) and (other := Address.parse(f"shadowq://{test}")) != self.address:
-            return _of_test(other).call(
-                action,
-                timeout_s=timeout_s,
-                throttled_s_max=throttled_s_max,
-                hang_up=hang_up,
-                headers=headers,
-                **request,
-            )
-        if self._connections.pid != os.getpid():
-            self._connections = Connections(self.address.hosts, self._tls)
-        body, hang_up, connections = json.dumps(request).encode(), hang_up or HangUp(), self._connections
+        address, connections = self._destination()
+        body, hang_up = json.dumps(request).encode(), hang_up or HangUp()
         invocation, problems = attempt_headers(headers.items() if headers else ()), {}
         policy = SQS_CALL if throttled_s_max is None else replace(SQS_CALL, throttled_s_max=throttled_s_max)
         retries = Retries(policy, connections.failover, time.monotonic())
         while not hang_up.wanted.is_set():
             attempt = retries.begin(time.monotonic())
             attempt.waits = bool(request.get("WaitTimeSeconds"))
-            authority = self.address.authority(attempt.index)
-            head = dict(next(invocation)) | _signed_headers(self.address, authority, action, body)
+            authority = address.authority(attempt.index)
+            head = dict(next(invocation)) | _signed_headers(address, authority, action, body)
             head |= {"user-agent": USER_AGENT, WORKER_HEADER: worker_name()}
             try:
                 answer = _decode(connections.post(attempt, head, body, timeout_s, hang_up))
@@ -159,6 +149,13 @@ class SqsClient:
                 raise UnavailableError(f"no ShadowQ manager could do {action}: {'; '.join(problems.values())}")
             hang_up.wanted.wait(pause_s)
         return {}
+
+    def _destination(self) -> tuple[Address, Connections]:
+        if (test := os.environ.get(SQS_REDIRECT)) and (other := Address.parse(f"shadowq://{test}")) != self.address:
+            return _of_test(other)._destination()
+        if self._connections.pid != os.getpid():
+            self._connections = Connections(self.address.hosts, self._tls)
+        return self.address, self._connections
 
 
 @functools.cache
