@@ -14,6 +14,7 @@ import time
 from collections import deque
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Final
 
 import boto3  # type: ignore[import-untyped]
@@ -191,6 +192,36 @@ class _Worker:
         outcome, text, retries = classify(error)
         self.record(kind, queue, begin_s, outcome, error=text, retries=retries, **more)
 
+    def call(self, kind: str, queue: str, method: Any, request: dict[str, Any], known: dict[str, str]) -> bool:
+        """Makes and records a send or a delete. ``known``: the record's fields that need no answer."""
+        begin_s = time.monotonic()
+        try:
+            answer = method(QueueUrl=self.url(queue), **request)
+        except (ClientError, BotoCoreError) as error:
+            self.record_error(kind, queue, begin_s, error, **known)
+            return False
+        self.record(kind, queue, begin_s, "ok", retries=_retries(answer), **known | _assigned(answer))
+        return True
+
+    def call_batch(
+        self, kind: str, queue: str, method: Any, requests: list[dict[str, Any]], known: list[dict[str, str]]
+    ) -> bool:
+        """As ``call``, with a record for each entry."""
+        entries = [{"Id": str(number), **request} for number, request in enumerate(requests)]
+        begin_s = time.monotonic()
+        try:
+            answer = method(QueueUrl=self.url(queue), Entries=entries)
+        except (ClientError, BotoCoreError) as error:
+            for fields in known:
+                self.record_error(kind, queue, begin_s, error, **fields)
+            return False
+        for entry in answer.get("Successful", []):
+            fields = known[int(entry["Id"])] | _assigned(entry)
+            self.record(kind, queue, begin_s, "ok", retries=_retries(answer), **fields)
+        for entry in answer.get("Failed", []):
+            self.record(kind, queue, begin_s, _entry_outcome(entry), error=entry["Code"], **known[int(entry["Id"])])
+        return not answer.get("Failed")
+
 
 class _Sender(_Worker):
     def __init__(self, *arguments: Any) -> None:
@@ -225,44 +256,13 @@ class _Sender(_Worker):
     def _send(self, queue: str, body: str, **options: Any) -> bool:
         if padding := "x" * self.config.padding_bytes:
             options["MessageAttributes"] = {"padding": {"DataType": "String", "StringValue": padding}}
-        group = options.get("MessageGroupId", "")
-        begin_s = time.monotonic()
-        try:
-            answer = self.client.send_message(QueueUrl=self.url(queue), MessageBody=body, **options)
-        except (ClientError, BotoCoreError) as error:
-            self.record_error("send", queue, begin_s, error, body=body, group=group)
-            return False
-        sequence = int(answer.get("SequenceNumber", 0))
-        self.record(
-            "send",
-            queue,
-            begin_s,
-            "ok",
-            body=body,
-            group=group,
-            sequence=sequence,
-            message_id=answer["MessageId"],
-            retries=_retries(answer),
-        )
-        return True
+        known = {"body": body, "group": options.get("MessageGroupId", "")}
+        return self.call("send", queue, self.client.send_message, {"MessageBody": body, **options}, known)
 
     def _send_batch(self, queue: str, bodies: list[str]) -> bool:
-        entries = [{"Id": str(number), "MessageBody": body} for number, body in enumerate(bodies)]
-        begin_s = time.monotonic()
-        try:
-            answer = self.client.send_message_batch(QueueUrl=self.url(queue), Entries=entries)
-        except (ClientError, BotoCoreError) as error:
-            for body in bodies:
-                self.record_error("send", queue, begin_s, error, body=body)
-            return False
-        for entry in answer.get("Successful", []):
-            body, retries = bodies[int(entry["Id"])], _retries(answer)
-            self.record("send", queue, begin_s, "ok", body=body, message_id=entry["MessageId"], retries=retries)
-        for entry in answer.get("Failed", []):
-            self.record(
-                "send", queue, begin_s, _entry_outcome(entry), body=bodies[int(entry["Id"])], error=entry["Code"]
-            )
-        return not answer.get("Failed")
+        requests = [{"MessageBody": body} for body in bodies]
+        known = [{"body": body} for body in bodies]
+        return self.call_batch("send", queue, self.client.send_message_batch, requests, known)
 
 
 class _Receiver(_Worker):
@@ -321,40 +321,13 @@ class _Receiver(_Worker):
         return self.draining or self.random.random() >= self.config.forget_share
 
     def _delete(self, queue: str, messages: list[dict[str, Any]]) -> bool:
+        requests = [{"ReceiptHandle": message["ReceiptHandle"]} for message in messages]
+        known = [{"message_id": message["MessageId"], "body": message["Body"]} for message in messages]
         if len(messages) > 1 and self.random.random() < self.config.delete_batch_share:
-            return self._delete_batch(queue, messages)
-        results = [self._delete_one(queue, message) for message in messages]
+            return self.call_batch("delete", queue, self.client.delete_message_batch, requests, known)
+        delete = partial(self.call, "delete", queue, self.client.delete_message)
+        results = list(map(delete, requests, known))
         return all(results)
-
-    def _delete_one(self, queue: str, message: dict[str, Any]) -> bool:
-        names = {"message_id": message["MessageId"], "body": message["Body"]}
-        begin_s = time.monotonic()
-        try:
-            answer = self.client.delete_message(QueueUrl=self.url(queue), ReceiptHandle=message["ReceiptHandle"])
-        except (ClientError, BotoCoreError) as error:
-            self.record_error("delete", queue, begin_s, error, **names)
-            return False
-        self.record("delete", queue, begin_s, "ok", retries=_retries(answer), **names)
-        return True
-
-    def _delete_batch(self, queue: str, messages: list[dict[str, Any]]) -> bool:
-        handles = [message["ReceiptHandle"] for message in messages]
-        entries = [{"Id": str(number), "ReceiptHandle": handle} for number, handle in enumerate(handles)]
-        names = [{"message_id": message["MessageId"], "body": message["Body"]} for message in messages]
-        begin_s = time.monotonic()
-        try:
-            answer = self.client.delete_message_batch(QueueUrl=self.url(queue), Entries=entries)
-        except (ClientError, BotoCoreError) as error:
-            for name in names:
-                self.record_error("delete", queue, begin_s, error, **name)
-            return False
-        for entry in answer.get("Successful", []):
-            self.record("delete", queue, begin_s, "ok", retries=_retries(answer), **names[int(entry["Id"])])
-        for entry in answer.get("Failed", []):
-            self.record(
-                "delete", queue, begin_s, _entry_outcome(entry), error=str(entry["Code"]), **names[int(entry["Id"])]
-            )
-        return not answer.get("Failed")
 
 
 def classify(error: Exception) -> tuple[CallOutcome, str, int]:
@@ -368,6 +341,13 @@ def classify(error: Exception) -> tuple[CallOutcome, str, int]:
 
 def _entry_outcome(entry: dict[str, Any]) -> CallOutcome:
     return "failed" if entry.get("SenderFault") or entry["Code"] == THROTTLED else "unknown"
+
+
+def _assigned(answer: dict[str, Any]) -> dict[str, Any]:
+    """What the queue has given a sent message. The answer to a delete has neither."""
+    if "MessageId" not in answer:
+        return {}
+    return {"message_id": answer["MessageId"], "sequence": int(answer.get("SequenceNumber", 0))}
 
 
 def _retries(answer: dict[str, Any]) -> int:
