@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import time
 from typing import TYPE_CHECKING, Any, Final
 
 from shadowq.protocol.errors import ConfigError
@@ -11,7 +10,7 @@ from shadowq.telemetry.logs import log_to_stderr
 from shadowq.text.terminal import fail, notify
 from shadowq_tools.bridge.sqs.ends import End, is_fifo
 from shadowq_tools.cli.arguments import positive_number, print_result
-from shadowq_tools.cli.progress import REPORT_S, ProgressBar
+from shadowq_tools.cli.progress import ProgressBar
 from shadowq_tools.cli.sqs_options import add_visibility_option, endpoint_url, need_extra
 from shadowq_tools.local_cluster.status import table
 
@@ -154,7 +153,6 @@ class _Progress:
         self._bar = bar
         self._who = "producers" if moving else "consumers"
         self._announced: set[str] = set()
-        self._printed, self._printed_s = "", -REPORT_S
 
     def show(self, drains: list[Drain]) -> None:
         empty = {one.queue.name for one in drains if one.is_empty}
@@ -167,7 +165,4 @@ class _Progress:
         line = f"{len(empty)} of {len(drains)} queues empty, {sum(one.moved for one in drains)} moved, {left} left"
         line += f", most in {deepest.queue.name}" if left else ""
         line += next((f"; {one.problem}" for one in drains if one.problem), "")
-        self._bar.show_left(left, line)
-        if not self._bar.visible and line != self._printed and time.monotonic() - self._printed_s >= REPORT_S:
-            self._printed, self._printed_s = line, time.monotonic()
-            notify(line)
+        self._bar.report_left(left, line)

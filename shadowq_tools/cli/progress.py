@@ -34,6 +34,7 @@ class ProgressBar:
     def __init__(self) -> None:
         self.visible = sys.stderr.isatty()
         self._left_max = 1
+        self._printed, self._printed_s = "", -REPORT_S
 
     def __enter__(self) -> Self:
         return self
@@ -49,6 +50,13 @@ class ProgressBar:
         """For work of which only the rest is known."""
         self._left_max = max(self._left_max, left)
         self.show(self._left_max - left, self._left_max, text)
+
+    def report_left(self, left: int, text: str) -> None:
+        """As ``show_left``. Without a terminal, it prints a changed text, at most every REPORT_S."""
+        self.show_left(left, text)
+        if not self.visible and text != self._printed and time.monotonic() - self._printed_s >= REPORT_S:
+            self._printed, self._printed_s = text, time.monotonic()
+            notify(text)
 
     def end(self) -> None:
         self._draw("")
@@ -83,14 +91,10 @@ def watch_moves(
 
     ``describe`` says the progress in words. People see it on standard error.
     """
-    done_polls, printed, printed_s = 0, "", -REPORT_S
+    done_polls = 0
     with ProgressBar() as bar:
         for progress, unchanged_s in polls(begun, look, _left, POLL_S):
-            now_s, line = time.monotonic(), f"{progress['name']}: {describe(progress)}"
-            bar.show_left(sum(map(len, _left(progress))), line)
-            if not bar.visible and line != printed and now_s - printed_s >= REPORT_S:
-                printed, printed_s = line, now_s
-                notify(line)
+            bar.report_left(sum(map(len, _left(progress))), f"{progress['name']}: {describe(progress)}")
             yield progress, unchanged_s
             done_polls = done_polls + 1 if progress[done] else 0
             if done_polls == DONE_POLLS:
