@@ -66,6 +66,7 @@ from distribution_manager.frontends.http.application import ConnectionBounds
 from distribution_manager.frontends.http.handshakes import admit_handshake
 from distribution_manager.frontends.http.listener import BACKLOG, Listener
 from distribution_manager.frontends.http.server import HttpServer
+from distribution_manager.frontends.sns.api import SnsApi
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.handler import SqsEndpoint
@@ -376,6 +377,7 @@ class Manager:
             _sqs_config(config),
             None if keys is None else SignatureAuthenticator(keys, regions, sessions=sessions),
             sts=sts,
+            sibling=SnsApi(self.queues),
             observe=self.metrics.observe_requests,
             request_log=self._request_log,
             traced=traced,

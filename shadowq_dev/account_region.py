@@ -24,6 +24,7 @@ REGION: Final = "[A-Za-z0-9_-]{1,63}"
 """Regions are names of directories. Tests may invent some."""
 ACCOUNT: Final = "[0-9]{12}"
 _ARN: Final = re.compile(f"arn:aws[a-z-]*:sqs:({REGION}):({ACCOUNT}):")
+_TOPIC_ARN: Final = re.compile(f"arn:aws[a-z-]*:sns:{REGION}:({ACCOUNT}):")
 _CREDENTIAL: Final = re.compile(f"Credential=([^/=]+)/[0-9]+/({REGION})/[a-z0-9]+/aws4_request")
 _HOST_WITH_REGION: Final = re.compile(r"//(?:sqs\.)?([a-z]{2}(?:-[a-z]+)+-[0-9])\.")
 """``sqs.eu-west-1.amazonaws.com`` or ``eu-west-1.queue.amazonaws.com``; other hosts name no region."""
@@ -41,6 +42,10 @@ class _Names(msgspec.Struct):
     url: str | None = msgspec.field(name="QueueUrl", default=None)
     owner: str | None = msgspec.field(name="QueueOwnerAWSAccountId", default=None)
     arn: str | None = msgspec.field(name="SourceArn", default=None)
+    topic: str | None = msgspec.field(name="TopicArn", default=None)
+    target: str | None = msgspec.field(name="TargetArn", default=None)
+    resource: str | None = msgspec.field(name="ResourceArn", default=None)
+    subscription: str | None = msgspec.field(name="SubscriptionArn", default=None)
 
 
 def caller_home(request: HttpRequest, default: Home) -> Home:
@@ -55,6 +60,8 @@ def caller_home(request: HttpRequest, default: Home) -> Home:
 def queue_home(request: HttpRequest, caller: Home, body_bytes_max: int) -> Home:
     """The home of the queue that the request is for."""
     names = _names(request, body_bytes_max)
+    if found := _TOPIC_ARN.match(names.topic or names.target or names.resource or names.subscription or ""):
+        return caller._replace(account=found[1])  # SNS refuses a topic of another region
     home = home_in_url(f"//{request.headers.get('host', '')}{request.path}", caller)
     if names.owner and re.fullmatch(ACCOUNT, names.owner):
         home = home._replace(account=names.owner)

@@ -27,6 +27,7 @@ from distribution_manager.core.events import Event, ReplicasMissing
 from distribution_manager.core.manager import CoreConfig
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.event_log import log_event
+from distribution_manager.frontends.sns.api import SnsApi
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.handler import SqsEndpoint
 from distribution_manager.queues.errors import NoSuchQueueError
@@ -38,6 +39,7 @@ from shadow_nodes.group_commit_driver import NodeDriver
 from shadowq.protocol.ids import SESSION_BITS
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import ToManager
+from shadowq.protocol.topics import is_topic
 from shadowq.protocol.versions import NEWEST
 from shadowq.runtime.clock import Clock
 from shadowq.version import VERSION
@@ -80,7 +82,7 @@ class Cluster:
             joined(settings.queues).template,
         )
         sqs = SqsConfig(region=region, account=settings.account_id, purge_interval_seconds=0)
-        self.sqs = SqsEndpoint(self.queues, sqs)
+        self.sqs = SqsEndpoint(self.queues, sqs, sibling=SnsApi(self.queues, regional=settings.separate_regions))
         self.looker = Browser(self.manager, self._coordination, access, core)
         self.browser = SqsEndpoint(self.looker, sqs)
         self._tasks: list[asyncio.Task[None]] = []
@@ -115,8 +117,9 @@ class Cluster:
         await self.node.write_finished()
 
     async def reset(self) -> None:
-        """Deletes all queues. Those that are declared are made again."""
-        for queue in self.queues.list_queues():
+        """Deletes all topics, so that no copy arrives later, and then all queues. Declared ones are made again."""
+        found = filter(None, map(self.manager.directory.queue, self.queues.queue_names()))
+        for queue in sorted(found, key=lambda queue: not is_topic(queue.name)):
             with contextlib.suppress(NoSuchQueueError):  # a client has just deleted it
                 await self.queues.delete_queue(queue, INTERNAL)
         await create_declared(self.queues, self._settings.queues)

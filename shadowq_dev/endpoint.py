@@ -1,11 +1,11 @@
-"""What ``shadowq dev`` answers over HTTP: SQS, and a few pages for tests.
+"""What ``shadowq dev`` answers over HTTP: SQS, SNS, and a few pages for tests.
 
 - ``GET /health`` answers as soon as clients can be served.
 - ``GET /_aws/sqs/messages?QueueUrl=...`` has all messages of a queue, as ReceiveMessage gives them, and receives none.
   So has ``/_aws/sqs/messages/REGION/ACCOUNT/NAME``. LocalStack has both pages, too. An SQS client with the first one as
   its endpoint only looks when it receives. See messages_page.py.
 - ``POST /_shadowq/advance?seconds=...`` makes time pass at once.
-- ``POST /_shadowq/reset`` deletes all queues, and makes the declared ones again.
+- ``POST /_shadowq/reset`` deletes all queues and topics, and makes the declared queues again.
 - Tests also use LocalStack's ``/_localstack/health`` and ``/_localstack/state/reset``, and moto's ``/moto-api/reset``.
 """
 
@@ -108,7 +108,7 @@ class Endpoint:
 
     async def _services(self, _: HttpRequest) -> str:
         """Scripts for LocalStack search this text for the services that they wait for."""
-        return json.dumps({"services": {"sqs": "available", "sts": "available"}})
+        return json.dumps({"services": {"sns": "available", "sqs": "available", "sts": "available"}})
 
     async def _advance(self, request: HttpRequest) -> str:
         (text,) = parse_qs(request.query).get("seconds", [""])[:1]

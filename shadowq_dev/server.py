@@ -90,12 +90,13 @@ class Server:
 
     @property
     def environment(self) -> dict[str, str]:
-        """With these environment variables, AWS's SDKs use this server for SQS.
+        """With these environment variables, AWS's SDKs use this server for SQS and SNS.
 
         boto3 reads AWS_DEFAULT_REGION. Most other SDKs read AWS_REGION, and fail without a region.
         """
         return {
             "AWS_ENDPOINT_URL_SQS": self.url,
+            "AWS_ENDPOINT_URL_SNS": self.url,
             "AWS_ACCESS_KEY_ID": "dev",
             "AWS_SECRET_ACCESS_KEY": "dev",
             "AWS_DEFAULT_REGION": self._settings.arn_region,

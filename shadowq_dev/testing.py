@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 
 class ShadowQ:
-    """A new SQS endpoint. ``settings``: by default, it has no queues, and listens on any free port.
+    """A new endpoint of SQS and SNS. ``settings``: by default, it has no queues, and listens on any free port.
 
     ``url``: where clients reach it. ``environment``: variables with which AWS's SDKs and ``shadowq.Client`` use it.
     """
@@ -66,7 +66,7 @@ class ShadowQ:
         self._run(self._server.clusters.advance(round(seconds * 1000)))
 
     def reset(self) -> None:
-        """Deletes all queues, and recreates the declared ones."""
+        """Deletes all queues and topics, and recreates the declared queues."""
         self._run(self._server.clusters.reset())
 
     def stop(self) -> None:

@@ -46,6 +46,7 @@ from distribution_manager.queues.tags import check_tags, is_own_tag
 from distribution_manager.queues.task_checks import Asker
 from distribution_manager.queues.text_validation import is_topic_name
 from shadowq.protocol import versions
+from shadowq.protocol.commands import FIRST_ATTEMPT, Recall
 from shadowq.protocol.errors import RejectedError
 from shadowq.protocol.topics import SUBSCRIPTIONS_MAX, TOPIC_PREFIX, is_topic
 from shadowq.text.quoting import excerpt
@@ -113,6 +114,12 @@ class TopicService:
         _check_tags(tags)
         self._queues.check_may_tag(name, None, tags, asker)
         return await self._queues.create_checked(name, attributes, tags, asker, invocation)
+
+    async def fence(self, topic: QueueMetadata, asker: Asker, invocation: Invocation) -> None:
+        """Before a change that could undo a later one. Raises OperationRefusedError if a later attempt came first."""
+        call, attempt = invocation
+        if call:
+            await self._queues.execute(topic, topic.home, Recall(call, attempt or FIRST_ATTEMPT), asker[0])
 
     async def set_attributes(self, topic: QueueMetadata, changes: Attributes) -> None:
         """An empty value removes an attribute."""

@@ -1,4 +1,4 @@
-"""Sends botocore's SQS requests to the fixture. Its clients ignore the environment if they have an ``endpoint_url``.
+"""Sends botocore's SQS and SNS requests to the fixture. A client with an ``endpoint_url`` ignores the environment.
 
 Model: a child's Python imports this file when it starts. That Python may lack ShadowQ and botocore, so neither is
 imported here. The ``sitecustomize`` that this one hides still runs.
@@ -19,7 +19,7 @@ def redirected(original: Any) -> Any:
     """A replacement for ``Endpoint.make_request``. The variable is that of shadowq/client/redirect.py."""
 
     def make_request(self: object, operation_model: Any, request_dict: dict[str, Any]) -> Any:
-        if operation_model.service_model.service_name == "sqs" and (
+        if operation_model.service_model.service_name in ("sqs", "sns") and (
             target := os.environ.get("SHADOWQ_TEST_SQS", address)
         ):
             request_dict["url"] = f"http://{target}/"

@@ -1,4 +1,4 @@
-"""The little that the proxy knows of SQS: what may be retried, where answers have queue URLs, and how errors look."""
+"""What the proxy knows of SQS and SNS: what may be retried, where answers have queue URLs, and how errors look."""
 
 from __future__ import annotations
 
@@ -15,7 +15,17 @@ from shadowq.protocol.limits import MIB
 REQUEST_BYTES_MAX: Final = 8 * MIB
 """A manager's default."""
 WITH_QUEUE_URLS: Final = frozenset({"CreateQueue", "GetQueueUrl", "ListDeadLetterSourceQueues", "ListQueues"})
-IDEMPOTENT: Final = WITH_QUEUE_URLS | {
+IDEMPOTENT_OF_SNS: Final = frozenset(
+    {
+        *("CreateTopic", "DeleteTopic", "TagResource", "UntagResource", "Subscribe", "Unsubscribe"),
+        *("GetSubscriptionAttributes", "GetTopicAttributes", "ListTagsForResource"),
+        *("ListSubscriptions", "ListSubscriptionsByTopic", "ListTopics", "Publish", "PublishBatch"),
+    }
+)
+"""All but SetTopicAttributes and SetSubscriptionAttributes, whose repetition could overwrite another client's value."""
+IDEMPOTENT: Final = {
+    *WITH_QUEUE_URLS,
+    *IDEMPOTENT_OF_SNS,
     "AssumeRoleWithWebIdentity",
     "ChangeMessageVisibility",
     "ChangeMessageVisibilityBatch",

@@ -19,6 +19,7 @@ import boto3
 import botocore.session
 import pytest
 from botocore.config import Config
+from botocore.exceptions import ClientError
 
 from shadowq_dev.testing import ShadowQ
 from shadowq_tools.drills import faults
@@ -93,6 +94,60 @@ class Bench:
         return faults.region_of(self.cluster, faults.owner_of(self.cluster, url.rpartition("/")[2]))
 
 
+class TopicBench:
+    """As Bench, for SNS: ``owner`` calls the manager that owns the topics, ``sns`` calls another one."""
+
+    def __init__(self, bench: Bench, sns: Any, owner: Any) -> None:
+        self.bench = bench
+        self.sns = sns
+        self.owner = owner
+
+    def topic(self, *, fifo: bool = False, **attributes: str) -> str:
+        """Creates a topic. Returns its ARN."""
+        name = next(self.bench.names) + (".fifo" if fifo else "")
+        given = attributes | ({"FifoTopic": "true"} if fifo else {})
+        return str(self.owner.create_topic(Name=name, Attributes=given)["TopicArn"])
+
+    def attributes(self, arn: str) -> dict[str, str]:
+        return dict(self.sns.get_topic_attributes(TopicArn=arn)["Attributes"])
+
+    def subscribe(self, arn: str, url: str, **attributes: str) -> str:
+        answer = self.sns.subscribe(TopicArn=arn, Protocol="sqs", Endpoint=self.bench.arn(url), Attributes=attributes)
+        return str(answer["SubscriptionArn"])
+
+    def bodies(self, url: str, count: int) -> list[str]:
+        """Receives and deletes the next messages."""
+        found = []
+        for _ in range(count):
+            message = self.bench.received(url)
+            self.bench.sqs.delete_message(QueueUrl=url, ReceiptHandle=message["ReceiptHandle"])
+            found.append(message["Body"])
+        return found
+
+    @contextlib.contextmanager
+    def header(self, name: str, value: str) -> Iterator[None]:
+        """Both clients send it, in place of their own."""
+
+        def put(request: Any, **_: object) -> None:
+            request.headers[name] = value
+
+        for client in self.sns, self.owner:
+            client.meta.events.register("before-send", put)
+        try:
+            yield
+        finally:
+            for client in self.sns, self.owner:
+                client.meta.events.unregister("before-send", put)
+
+
+def refusal(call: Callable[..., Any], *arguments: Any, **parameters: Any) -> tuple[int, str, str]:
+    """(status, code, text) of a call that must fail."""
+    with pytest.raises(ClientError) as raised:
+        call(*arguments, **parameters)
+    answer = raised.value.response
+    return answer["ResponseMetadata"]["HTTPStatusCode"], answer["Error"]["Code"], answer["Error"]["Message"]
+
+
 def eventually(holds: Callable[[], Any]) -> Any:
     """Waits until ``holds`` returns a true value, and returns it. Some changes reach other managers only later."""
     deadline = time.monotonic() + EVENTUALLY_S
@@ -102,10 +157,10 @@ def eventually(holds: Callable[[], Any]) -> Any:
     return found
 
 
-def make_client(session: boto3.session.Session, endpoint: str) -> Any:
+def make_client(session: boto3.session.Session, endpoint: str, service: str = "sqs") -> Any:
     """A client without the SDK's own checks and retries, so that tests see the service's answers."""
     return session.client(
-        "sqs",
+        service,
         endpoint_url=endpoint,
         region_name="us-east-1",
         aws_access_key_id="conformance",
@@ -168,3 +223,11 @@ def by_protocol(request: pytest.FixtureRequest) -> dict[str, Bench]:
 @pytest.fixture(params=PROTOCOLS)
 def bench(by_protocol: dict[str, Bench], request: pytest.FixtureRequest) -> Bench:
     return by_protocol[request.param]
+
+
+@pytest.fixture
+def topics(by_protocol: dict[str, Bench], sdk_sessions: dict[str, boto3.session.Session]) -> Iterator[TopicBench]:
+    bench = by_protocol["json"]
+    sns, owner = (make_client(sdk_sessions["json"], one.meta.endpoint_url, "sns") for one in (bench.sqs, bench.owner))
+    with contextlib.closing(sns), contextlib.closing(owner):
+        yield TopicBench(bench, sns, owner)

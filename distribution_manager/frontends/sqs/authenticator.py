@@ -40,12 +40,12 @@ class SignatureAuthenticator:
     now_s: Callable[[], float] = time.time
     monotonic_s: Callable[[], float] = time.monotonic
 
-    def check_head(self, request: HttpRequest) -> None:
+    def check_head(self, request: HttpRequest, service: str = SERVICE) -> None:
         """Before the body has come: refuses requests that would be refused whatever the body is.
 
         Raises SqsError; UnauthenticatedError; UnreadableValueError where the access key cannot be read.
         """
-        self._identify(request, STS if is_signed_for_sts(request) else SERVICE)
+        self._identify(request, STS if is_signed_for_sts(request) else service)
 
     def authenticate(self, request: HttpRequest, service: str = SERVICE) -> Principal:
         """Raises SqsError; UnauthenticatedError; ThrottledError; UnreadableValueError."""

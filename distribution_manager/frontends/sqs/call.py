@@ -27,6 +27,7 @@ from distribution_manager.frontends.sqs.errors import (
     missing_parameter,
 )
 from distribution_manager.frontends.sqs.models import QueueRequest
+from distribution_manager.frontends.sqs.sibling import Sibling
 from distribution_manager.later import Later
 from distribution_manager.queues.consumer_registry import Consumer
 from distribution_manager.queues.errors import (
@@ -46,6 +47,7 @@ from distribution_manager.queues.errors import (
 from distribution_manager.queues.results import Message, RefusalReason
 from distribution_manager.queues.retry_headers import Invocation, invocation_of
 from distribution_manager.queues.service import QueueService
+from distribution_manager.queues.task_checks import Asker
 from distribution_manager.request_log import HUNG_UP, RequestLog, RequestRecord, shortened
 from distribution_manager.usage.counts import Counts
 from shadowq.client.identity import WORKER_HEADER
@@ -145,6 +147,12 @@ class Call(msgspec.Struct, eq=False):
     bundle: SharedWork | None = None
     """Set if the call has been in a bundle that can be cancelled."""
     is_begun_retry: bool = False
+    sibling: Sibling | None = None
+    """Set if the request is not SQS's."""
+
+    @property
+    def asker(self) -> Asker:
+        return self.principal, self.conditions
 
     @property
     def has_hung_up(self) -> bool:

@@ -1,4 +1,4 @@
-"""What each SQS call costs the event loop, and in which flow it waits: see core/overload/cpu_scheduler.py."""
+"""What each call of SQS or SNS costs the event loop, and in which flow it waits: see core/overload/cpu_scheduler.py."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from shadowq.protocol.limits import BATCH_MESSAGES_MAX, QUEUE_NAME_CHARACTERS_MA
 
 PRIORITIES = {
     "SendMessage": SENDS,
+    "Publish": SENDS,
     "ReceiveMessage": RECEIVES,
     "DeleteMessage": DELETES,
     "ChangeMessageVisibility": DELETES,
@@ -30,5 +31,5 @@ def cost_of(call: Call) -> int:
 
 def flow_of(call: Call) -> FlowId:
     """The queue may not exist. A key that makes up names only divides its own share."""
-    name = name_in(getattr(call.asked, "queue_url", None) or "")[:QUEUE_NAME_CHARACTERS_MAX]
+    name = call.named_queue or name_in(getattr(call.asked, "queue_url", None) or "")[:QUEUE_NAME_CHARACTERS_MAX]
     return call.principal.access_key_id, name, PRIORITIES.get(call.action, OTHERS)

@@ -2,6 +2,7 @@
 
 The content type of a request says which of SQS's two protocols it uses. Invalid requests get SQS's errors. Only a bug
 in this program gives status 500, and the log then has the request's id.
+SNS's requests take the same way: see sibling.py.
 Invariant: every request gets an id and one record in the request log, also if it is unreadable or its client hangs up.
 """
 
@@ -32,6 +33,7 @@ from distribution_manager.frontends.sqs.errors import SqsError
 from distribution_manager.frontends.sqs.operation_table import OPERATIONS, ApiOperation
 from distribution_manager.frontends.sqs.request_bundling import Bundles, Bundling, Outcome
 from distribution_manager.frontends.sqs.responses import Observe, Responses, error_response
+from distribution_manager.frontends.sqs.sibling import Sibling, is_signed_for
 from distribution_manager.frontends.sqs.signature_v4 import SERVICE
 from distribution_manager.frontends.sqs.sts import STS, caller_identity, is_signed_for_sts
 from distribution_manager.later import Later
@@ -78,6 +80,7 @@ class SqsEndpoint:
         traced: TracedCalls | None = None,
         meter: Meter | None = None,
         sts: WebIdentity | None = None,
+        sibling: Sibling | None = None,
     ) -> None:
         """``now_ms``: the wall clock, for limits that last a minute. ``traced``: None if tracing is off."""
         self.body_bytes_max = config.body_bytes_max
@@ -90,6 +93,7 @@ class SqsEndpoint:
         self._observe = observe
         self._traced = traced
         self._sts = sts
+        self._sibling = sibling
         self._request_prefix = str(uuid.uuid4())[:24]
         self._inflater = Inflater(config.body_bytes_max)
         self._requests = itertools.count(1)
@@ -107,7 +111,8 @@ class SqsEndpoint:
     def begin(self, request: HttpRequest, respond: Respond) -> Cancellable | None:
         began_s, number = time.perf_counter(), next(self._requests)
         record = self._new_record(number, request, request.remote)
-        query = not json_codec.is_json(request)
+        sibling = self._signed_sibling(request)
+        query = sibling is not None or not json_codec.is_json(request)
         if query and is_signed_for_sts(request):
             respond(request, self._identify_caller(request, record, began_s))
             return None
@@ -116,12 +121,15 @@ class SqsEndpoint:
                 raise SqsError(errors.METHOD_NOT_ALLOWED, f"The HTTP method {request.method} is not supported.")
             if query and self._sts is not None and self._sts.takes(request):
                 return respond_after(self._assume_role(self._sts, request, record), request, respond)
-            principal, conditions = self._authenticate(request)
+            principal, conditions = self._authenticate(request, SERVICE if sibling is None else sibling.service)
             record.key = principal.access_key_id
             if request.connection is not None:
                 request.connection.is_authenticated = True
             body = self._inflater.body_of(request)
-            operation, asked = self._decode(request, body, record, query=query)
+            form = query_codec.parse_form(request.query, body) if query else None
+            if form is not None and sibling is None:
+                sibling = self._unsigned_sibling(request, form)
+            operation, asked = _decode(request, body, form, record, sibling)
             call = Call(
                 self._shared,
                 self._queues,
@@ -138,8 +146,10 @@ class SqsEndpoint:
                 Counts(1),
                 len(body),
             )
+            if sibling is not None:
+                call.sibling, call.named_queue = sibling, sibling.queue_named(asked)
         except Exception as error:
-            response = error_response(request, error, record)
+            response = error_response(request, error, record, sibling)
             self._end_without_call(record, time.perf_counter() - began_s)
             respond(request, response)
             return None
@@ -210,7 +220,7 @@ class SqsEndpoint:
         self._observe(record.operation, record.counted_code, [seconds], "")
 
     def run_alone(self, call: Call, trace: Sampled | None = None) -> Later[None]:
-        operation = OPERATIONS[call.record.operation]
+        operation = (OPERATIONS if call.sibling is None else call.sibling.operations)[call.record.operation]
         before = ORIGIN.set(Origin(call.request.remote, self._request_prefix, call.number))
         try:
             work = operation.run(call, call.asked) if self._traced is None else self._traced.run(operation, call, trace)
@@ -228,7 +238,8 @@ class SqsEndpoint:
         try:
             self._queues.check_ready()
             if self._authenticator is not None:
-                self._authenticator.check_head(request)
+                sibling = self._signed_sibling(request)
+                self._authenticator.check_head(request, SERVICE if sibling is None else sibling.service)
         except Exception as error:
             return self._refused(request, error, request.remote)
         return None
@@ -238,7 +249,7 @@ class SqsEndpoint:
 
     def _refused(self, request: HttpRequest | None, error: Exception, client: str) -> HttpResponse:
         record = self._new_record(next(self._requests), request, client)
-        response = error_response(request, error, record)
+        response = error_response(request, error, record, None if request is None else self._signed_sibling(request))
         self._end_without_call(record, 0.0)
         return response
 
@@ -251,20 +262,15 @@ class SqsEndpoint:
             return self._everyone, _NO_CONDITIONS
         return self._authenticator.authenticate(request, service), condition_keys(request)
 
-    def _decode(
-        self, request: HttpRequest, body: bytes, record: RequestRecord, *, query: bool
-    ) -> tuple[ApiOperation, models.ApiRequest]:
-        """The record gets the operation's name even if the parameters cannot be read."""
-        if query:
-            form, path = query_codec.parse_form(request.query, body), unquote(request.path)
-            operation = query_codec.decode_operation(form, path)
-            record.operation = operation.name
-            _check_size(operation, body)
-            return operation, query_codec.decode_request(operation, form, path)
-        operation = json_codec.decode_operation(request.headers.get("x-amz-target", ""))
-        record.operation = operation.name
-        _check_size(operation, body)
-        return operation, json_codec.decode_request(operation, body)
+    def _signed_sibling(self, request: HttpRequest) -> Sibling | None:
+        sibling = self._sibling
+        return sibling if sibling is not None and is_signed_for(sibling.service, request) else None
+
+    def _unsigned_sibling(self, request: HttpRequest, form: Mapping[str, str]) -> Sibling | None:
+        """Where signatures are not needed, a form may name its service by itself."""
+        if self._authenticator is not None or self._sibling is None or is_signed_for(SERVICE, request):
+            return None
+        return self._sibling if self._sibling.takes(form) else None
 
     def _new_record(self, number: int, request: HttpRequest | None, client: str) -> RequestRecord:
         record = RequestRecord(request_id_of(self._request_prefix, number), client)
@@ -272,6 +278,23 @@ class SqsEndpoint:
             end = slice(-TEXT_CHARACTERS_MAX, None)  # a proxy adds its client there
             record.forwarded_for = printable(request.headers.getall("x-forwarded-for")[-1][end])[end]
         return record
+
+
+def _decode(
+    request: HttpRequest, body: bytes, form: dict[str, str] | None, record: RequestRecord, sibling: Sibling | None
+) -> tuple[ApiOperation, models.ApiRequest]:
+    """``form``: None for JSON. The record gets the operation's name even if the parameters cannot be read."""
+    if form is None:
+        operation = json_codec.decode_operation(request.headers.get("x-amz-target", ""))
+        record.operation = operation.name
+        _check_size(operation, body)
+        return operation, json_codec.decode_request(operation, body)
+    path = unquote(request.path)
+    operation = query_codec.decode_operation(form, path) if sibling is None else sibling.decode_operation(form)
+    record.operation = operation.name
+    _check_size(operation, body)
+    asked = query_codec.decode_request(operation, form, path) if sibling is None else sibling.decode_request(form)
+    return operation, asked
 
 
 def _prepare(call: Call, operation: ApiOperation) -> Bundling | None:

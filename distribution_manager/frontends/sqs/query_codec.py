@@ -95,7 +95,7 @@ def decode_operation(form: dict[str, str], path: str) -> ApiOperation:
 
 def decode_request(operation: ApiOperation, form: dict[str, str], path: str) -> models.ApiRequest:
     """``path``: of the URL. It names the queue if the form does not. Raises SqsError."""
-    members = _members(_tree(form))
+    members = _members(tree_of(form))
     if "QueueUrl" not in members and path.count("/") > 1:
         members["QueueUrl"] = path
     try:
@@ -104,10 +104,10 @@ def decode_request(operation: ApiOperation, form: dict[str, str], path: str) -> 
         raise SqsError(errors.MALFORMED_QUERY, f"The form is not a {operation.name} request: {error}") from error
 
 
-def _tree(form: dict[str, str]) -> Tree:
+def tree_of(form: dict[str, str], depth_max: int = DEPTH_MAX) -> Tree:
     root: Tree = {}
     for name, value in form.items():
-        *parents, last = name.split(".", DEPTH_MAX)
+        *parents, last = name.split(".", depth_max)
         node = root
         for parent in parents:
             child = node.setdefault(parent, {})
@@ -125,12 +125,12 @@ def _members(tree: Tree) -> dict[str, Any]:
     members: dict[str, Any] = {}
     for name, node in tree.items():
         if name in _LISTS:
-            members[_LISTS[name]] = [_scalar(name, item) for item in _items(name, node)]
+            members[_LISTS[name]] = [scalar_of(name, item) for item in items_of(name, node)]
         elif name in _MAPS:
             member, key, value = _MAPS[name]
-            members[member] = _map(name, _items(name, node), key, value)
+            members[member] = _map(name, items_of(name, node), key, value)
         elif name in _ENTRIES:
-            members["Entries"] = [_members(_struct(name, item)) for item in _items(name, node)]
+            members["Entries"] = [_members(struct_of(name, item)) for item in items_of(name, node)]
         elif name in models.NUMBERS:
             members[name] = _number(name, node)
         elif node != "" or name not in _PLURALS:
@@ -138,7 +138,7 @@ def _members(tree: Tree) -> dict[str, Any]:
     return members
 
 
-def _items(name: str, node: str | Tree) -> list[str | Tree]:
+def items_of(name: str, node: str | Tree) -> list[str | Tree]:
     """``name.1``, ``name.2``, … in the order of their numbers. A single item needs no number."""
     if isinstance(node, str):
         return [node] if node else []  # botocore sends an empty list as ``name=``
@@ -152,26 +152,26 @@ def _items(name: str, node: str | Tree) -> list[str | Tree]:
 def _map(name: str, items: list[str | Tree], key: str, value: str) -> dict[str, Any]:
     result: dict[str, Any] = {}
     for item in items:
-        pair = _struct(name, item)
+        pair = struct_of(name, item)
         held = pair.get(value, "")
-        result[_scalar(name, pair.get(key, ""))] = _members(held) if isinstance(held, dict) else held
+        result[scalar_of(name, pair.get(key, ""))] = _members(held) if isinstance(held, dict) else held
     return result
 
 
-def _struct(name: str, node: str | Tree) -> Tree:
+def struct_of(name: str, node: str | Tree) -> Tree:
     if isinstance(node, str):
         raise SqsError(errors.MALFORMED_QUERY, f"The parameter {name} must have members.")
     return node
 
 
-def _scalar(name: str, node: str | Tree) -> str:
+def scalar_of(name: str, node: str | Tree) -> str:
     if not isinstance(node, str):
         raise SqsError(errors.MALFORMED_QUERY, f"The parameter {name} must be a single value.")
     return node
 
 
 def _number(name: str, node: str | Tree) -> int | None:
-    text = _scalar(name, node)
+    text = scalar_of(name, node)
     digits = text.removeprefix("-")
     if not (digits.isascii() and digits.isdigit() and len(digits) < 19):
         raise invalid_value(text, name, "Must be an integer.")
@@ -201,14 +201,14 @@ def encode_result(operation: ApiOperation, result: models.ApiResult | None, requ
     return "".join(parts).encode()
 
 
-def encode_error(error: SqsError, request_id: str) -> bytes:
+def encode_error(error: SqsError, request_id: str, namespace: str = NAMESPACE) -> bytes:
     if error.kind is errors.UNKNOWN_OPERATION:
         name = error.kind.shape
-        return f"<{name}><Message>{_escape(str(error))}</Message></{name}>".encode()
+        return f"<{name}><Message>{escape(str(error))}</Message></{name}>".encode()
     fault = "Sender" if error.kind.sender else "Receiver"
     return (
-        f'<?xml version="1.0"?><ErrorResponse xmlns="{NAMESPACE}"><Error><Type>{fault}</Type>'
-        f"<Code>{error.kind.query_code}</Code><Message>{_escape(str(error))}</Message><Detail/></Error>"
+        f'<?xml version="1.0"?><ErrorResponse xmlns="{namespace}"><Error><Type>{fault}</Type>'
+        f"<Code>{error.kind.query_code}</Code><Message>{escape(str(error))}</Message><Detail/></Error>"
         f"<RequestId>{request_id}</RequestId></ErrorResponse>"
     ).encode()
 
@@ -223,7 +223,7 @@ def _append_struct(parts: list[str], struct: msgspec.Struct, operation: str) -> 
         elif isinstance(value, dict):
             element, key_name, value_name = MAP_ELEMENTS[name]
             for key, held in value.items():
-                parts.append(f"<{element}><{key_name}>{_escape(key)}</{key_name}>")
+                parts.append(f"<{element}><{key_name}>{escape(key)}</{key_name}>")
                 _append(parts, value_name, held, operation)
                 parts.append(f"</{element}>")
         elif value is not None:
@@ -239,11 +239,11 @@ def _append(parts: list[str], name: str, value: object, operation: str) -> None:
     elif isinstance(value, bool):
         parts.append("true" if value else "false")
     else:
-        parts.append(_escape(str(value)))
+        parts.append(escape(str(value)))
     parts.append(f"</{name}>")
 
 
-def _escape(text: str) -> str:
+def escape(text: str) -> str:
     """Characters that XML cannot have become U+FFFD. CR is escaped, because XML readers would make LF of it."""
     if not is_xml_text(text):
         text = "".join("\ufffd" if find_invalid_character(character) else character for character in text)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import binascii
 from collections.abc import Iterable
-from itertools import islice, takewhile
+from itertools import filterfalse, islice, takewhile
 
 from distribution_manager.core.queue_config.pause_attributes import without_ended_pause
 from distribution_manager.core.queue_config.queue_attributes import effective
@@ -32,6 +32,7 @@ from distribution_manager.queues.attribute_validation import ALL, COUNTS, READAB
 from distribution_manager.queues.errors import AttributesDifferError
 from distribution_manager.queues.text_validation import is_queue_name
 from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX
+from shadowq.protocol.topics import is_topic
 
 LIST_MAX = 1_000
 TOKEN_CHARACTERS_MAX = 1_024
@@ -149,9 +150,9 @@ async def set_queue_attributes(call: Call, request: SetQueueAttributesRequest) -
 async def list_queues(call: Call, request: ListQueuesRequest) -> ListQueuesResult:
     call.check_permission()
     prefix = request.queue_name_prefix or ""
-    first = max(prefix, _decode_token(request.next_token or ""))
+    first = max(prefix, decode_token(request.next_token or ""))
     found = takewhile(lambda name: name.startswith(prefix), call.queues.queue_names(first))
-    names, token = _page(found, request.next_token, request.max_results)
+    names, token = _page(filterfalse(is_topic, found), request.next_token, request.max_results)
     return ListQueuesResult([call.queue_url(name) for name in names] or None, token)
 
 
@@ -171,7 +172,7 @@ def _page(queues: Iterable[str], token: str | None, limit: int | None) -> tuple[
     """
     if limit is not None:
         check_range(limit, 1, LIST_MAX, "MaxResults", f"MaxResults must be an integer between 1 and {LIST_MAX}.")
-    after = _decode_token(token) if token else ""
+    after = decode_token(token) if token else ""
     names = list(islice((name for name in queues if name > after), LIST_MAX + 1))
     if len(names) <= (limit or LIST_MAX):
         return names, None
@@ -179,7 +180,7 @@ def _page(queues: Iterable[str], token: str | None, limit: int | None) -> tuple[
     return page, base64.urlsafe_b64encode(page[-1].encode()).decode() if limit else None
 
 
-def _decode_token(token: str) -> str:
+def decode_token(token: str) -> str:
     try:
         if len(token) > TOKEN_CHARACTERS_MAX:
             raise ValueError("too long")

@@ -23,6 +23,7 @@ from distribution_manager.frontends.sqs.call import Call, sqs_error
 from distribution_manager.frontends.sqs.errors import SqsError
 from distribution_manager.frontends.sqs.operation_table import OPERATIONS, ApiOperation
 from distribution_manager.frontends.sqs.request_bundling import Outcome
+from distribution_manager.frontends.sqs.sibling import Sibling
 from distribution_manager.queues.errors import OverloadedError, drop_tracebacks
 from distribution_manager.request_log import HUNG_UP, RequestLog, RequestRecord, shortened
 from distribution_manager.usage.counts import Counts
@@ -113,7 +114,7 @@ class Responses:
         if call.is_begun_retry:
             call.queues.refused_attempts.withdraw_retry(request.headers, call.principal.access_key_id)
         error = call.queues.refused_attempts.refuse(error, request.headers, call.principal.access_key_id)
-        response = error_response(request, error, record)
+        response = error_response(request, error, record, call.sibling)
         call.log()
         name = call.queue_name or call.named_queue
         queue = name if name in self.driver.directory.queue_ids else ""
@@ -134,7 +135,7 @@ class Responses:
                 call.log_hang_up()
                 response = asyncio.CancelledError()
             else:
-                response, call.used.failed = error_response(call.request, error, call.record), 1
+                response, call.used.failed = error_response(call.request, error, call.record, call.sibling), 1
                 call.log()
                 self._count(call, call.used, call.record.counted_code, [call.record.seconds])
         except Exception as bug:
@@ -152,7 +153,10 @@ class Responses:
 
 def _success(call: Call, result: models.ApiResult | None) -> HttpResponse:
     request_id = call.record.request_id
-    if call.query:
+    if call.sibling is not None:
+        payload = call.sibling.encode_result(call.record.operation, result, request_id)
+        content_type = query_codec.CONTENT_TYPE
+    elif call.query:
         answers, operation = _query_answers(call.request), OPERATIONS[call.record.operation]
         payload, content_type = answers.encode_result(operation, result, request_id), answers.CONTENT_TYPE
     else:
@@ -160,7 +164,9 @@ def _success(call: Call, result: models.ApiResult | None) -> HttpResponse:
     return HttpResponse(payload, {"Content-Type": content_type, "x-amzn-RequestId": request_id})
 
 
-def error_response(request: HttpRequest | None, error: Exception, record: RequestRecord) -> HttpResponse:
+def error_response(
+    request: HttpRequest | None, error: Exception, record: RequestRecord, sibling: Sibling | None = None
+) -> HttpResponse:
     """Writes the error into the record. The answer is plain text if the client's protocol is not known."""
     query, request_id = request is not None and not json_codec.is_json(request), record.request_id
     refusal = sqs_error(error, query=query)
@@ -174,6 +180,9 @@ def error_response(request: HttpRequest | None, error: Exception, record: Reques
     more: dict[str, str] = {}
     if request is None:
         payload, content_type = f"{refusal}\n".encode(), _PLAIN_TEXT
+    elif sibling is not None:
+        payload = query_codec.encode_error(refusal, request_id, sibling.namespace)
+        content_type = query_codec.CONTENT_TYPE
     elif query:  # SQS gives an UNKNOWN_OPERATION in XML, whatever the client accepts
         answers = query_codec if refusal.kind is errors.UNKNOWN_OPERATION else _query_answers(request)
         payload, content_type = answers.encode_error(refusal, request_id), answers.CONTENT_TYPE

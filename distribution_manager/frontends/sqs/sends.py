@@ -212,7 +212,7 @@ def _prepare(call: Call, queue: QueueMetadata, message: SendMessageRequest | Sen
         message.message_group_id or "",
         message.message_deduplication_id or "",
         call.principal.sender_id,
-        trace or call.trace_header or (_http_trace(call) if _HTTP_TRACE in call.request.headers else ""),
+        trace or call.trace_header or (http_trace(call) if _HTTP_TRACE in call.request.headers else ""),
         None if message.delay_seconds is None else _delay_ms(queue, message.delay_seconds),
     )
     return content, text_md5(content.body), md5, system_md5
@@ -241,9 +241,9 @@ def _delay_ms(queue: QueueMetadata, seconds: int) -> int | None:
     return seconds * 1000
 
 
-def _http_trace(call: Call) -> str:
+def http_trace(call: Call) -> str:
     """Some SDKs send the X-Ray trace as an HTTP header instead of as a system attribute."""
-    header = call.request.headers[_HTTP_TRACE]
+    header = call.request.headers.get(_HTTP_TRACE, "")
     if header.isascii() and header.isprintable() and len(header) <= TRACE_HEADER_CHARACTERS_MAX:
         return header
     return ""

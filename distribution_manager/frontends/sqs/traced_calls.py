@@ -125,11 +125,12 @@ class TracedCalls:
             work = operation.run(call, call.asked)
             return self._receive(call, work) if isinstance(call.asked, models.ReceiveMessageRequest) else work
         parent, x_ray, senders = sampled
+        service = "SQS" if call.sibling is None else call.sibling.service.upper()
         span = self._tracer.start_span(
             operation.name,
             parent.context,
             SpanKind.SERVER,
-            {"rpc.system": "aws-api", "rpc.service": "SQS", "rpc.method": operation.name},
+            {"rpc.system": "aws-api", "rpc.service": service, "rpc.method": operation.name},
             [Link(sender.span) for sender in senders if sender is not parent],
             time.time_ns() - int((time.perf_counter() - call.began_s) * 1e9),
         )
@@ -169,8 +170,8 @@ class TracedCalls:
             _note_error(span, kind.query_code, sender=kind.sender)
             raise
         else:
-            if isinstance(result, models.SendMessageResult):
-                span.set_attribute("messaging.message.id", result.message_id)
+            if message_id := getattr(result, "message_id", None):
+                span.set_attribute("messaging.message.id", message_id)
             elif failed := models.worst_failure(result):
                 _note_error(span, failed.code, sender=failed.sender_fault)
             self.deliver(call, span)
@@ -208,7 +209,7 @@ def _note_error(span: Span, code: str, *, sender: bool) -> None:
 
 def _facts(call: Call) -> dict[str, str]:
     facts = {
-        "messaging.system": "aws_sqs",
+        "messaging.system": "aws_sqs" if call.sibling is None else f"aws.{call.sibling.service}",
         "messaging.destination.name": call.queue_name,
         "aws.request_id": call.record.request_id,
         "client.address": call.request.remote,

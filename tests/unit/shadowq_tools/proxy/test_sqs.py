@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import gzip
+from unittest.mock import Mock
 
 import pytest
 
+from distribution_manager.frontends.sns.api import SnsApi
 from distribution_manager.frontends.sqs.config import BODY_BYTES_MAX_DEFAULT
 from distribution_manager.frontends.sqs.operation_table import OPERATIONS
 from shadowq_tools.proxy import sqs
@@ -16,7 +18,9 @@ GZIP = {"content-encoding": "gzip"}
 
 def test_each_operation_is_thought_of() -> None:
     assert sqs.REQUEST_BYTES_MAX == BODY_BYTES_MAX_DEFAULT
-    assert sqs.IDEMPOTENT.symmetric_difference({*OPERATIONS, "AssumeRoleWithWebIdentity", "GetCallerIdentity"}) == {
+    served = {*OPERATIONS, *SnsApi(Mock()).operations, "AssumeRoleWithWebIdentity", "GetCallerIdentity"}
+    assert sqs.IDEMPOTENT.symmetric_difference(served) == {
+        *("SetSubscriptionAttributes", "SetTopicAttributes"),
         *("AddPermission", "RemovePermission", "SetQueueAttributes", "TagQueue", "UntagQueue"),
         *("DeleteQueue", "PurgeQueue", "StartMessageMoveTask", "CancelMessageMoveTask"),
     }

@@ -16,6 +16,7 @@ from botocore.config import Config
 from distribution_manager.access.access_control import AccessControl
 from distribution_manager.frontends.http.application import ConnectionBounds
 from distribution_manager.frontends.http.server import HttpServer
+from distribution_manager.frontends.sns.api import SnsApi
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.handler import SqsEndpoint
 from tests.unit.distribution_manager.frontends.sqs.query_model import write_query_model
@@ -47,6 +48,7 @@ class Server:
             self._authenticator,
             now_ms=lambda: self.manager.now_ms,
             observe=lambda operation, code, seconds, queue: self.observed.append((operation, code)),
+            sibling=SnsApi(self.manager.queues),
         )
         server = HttpServer(endpoint, ConnectionBounds())
         listener = await self._loop.create_server(server, "127.0.0.1", 0)

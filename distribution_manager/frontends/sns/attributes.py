@@ -1,0 +1,153 @@
+"""The attributes of a topic: which a client may set, how they are stored, and what GetTopicAttributes shows.
+
+Invariant: a client sets only the names in _PATTERNS and _DOCUMENTS. The same record holds subscriptions and the
+attributes of a queue, which could write to other queues.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any
+
+import msgspec
+
+from distribution_manager.core.cluster.records import QueueMetadata
+from distribution_manager.core.queue_config.topic_attributes import SUBSCRIPTION_PREFIX
+from distribution_manager.frontends.sns.errors import AttributeValueError, unsupported
+from distribution_manager.queues.attribute_validation import check_attributes
+from distribution_manager.queues.errors import InvalidAttributeError, TooManyStatementsError
+from distribution_manager.queues.text_validation import is_xml_text
+from shadowq.protocol.limits import KIB, MESSAGE_BYTES_MAX
+from shadowq.text.json_bounds import check_json_bounds
+from shadowq.text.quoting import excerpt
+
+SIZE, DEDUPLICATION, SCOPE = "MaximumMessageSize", "ContentBasedDeduplication", "FifoThroughputScope"
+SIZE_BYTES_MIN, SIZE_BYTES_DEFAULT = KIB, 256 * KIB
+DISPLAY_NAME_CHARACTERS_MAX = 100
+ARN_CHARACTERS_MAX = 2_048
+DOCUMENT_CHARACTERS_MAX = 30 * KIB
+
+_FEEDBACK = ("Application", "Firehose", "HTTP", "Lambda", "SQS")
+_ROLE = (
+    rf"|(?=.{{,{ARN_CHARACTERS_MAX}}}$)arn:aws[a-z-]*:iam::\d*:role/[!-~]+",
+    "{0}: {1} is not a valid role to allow SNS to write to Cloudwatch Logs",
+)
+_RATE = r"|\d\d?|100", "{0}: {1} value provided is not an integer between 0-100"
+_PATTERNS = {
+    DEDUPLICATION: ("true|false", "{0}: Invalid value [{1}]. Must be true or false."),
+    SCOPE: ("Topic|MessageGroup", "Invalid {0}: {1}"),
+    SIZE: (r"[1-9]\d{,6}", f"{{0}}: {{1}} is not an integer between {SIZE_BYTES_MIN} and {MESSAGE_BYTES_MAX} bytes"),
+    "DisplayName": (rf"[^\x00-\x1f\x7f]{{,{DISPLAY_NAME_CHARACTERS_MAX}}}", "{0}"),
+    "KmsMasterKeyId": (f"[!-~]{{,{ARN_CHARACTERS_MAX}}}", "{0}: {1} is not the id, alias or ARN of a key"),
+    "SignatureVersion": ("1|2", "{0}: Invalid value '[{1}]'. Must be 1 or 2."),
+    "TracingConfig": ("PassThrough|Active", "Invalid tracing config value: {1}"),
+    **{f"{one}{outcome}FeedbackRoleArn": _ROLE for one in _FEEDBACK for outcome in ("Success", "Failure")},
+    **{f"{one}SuccessFeedbackSampleRate": _RATE for one in _FEEDBACK},
+}
+"""For each name: its valid values, and the text of the error, which gets the name and the value."""
+_DOCUMENTS = ("DeliveryPolicy", "Policy")
+_RETRIES = {"minDelayTarget": 20, "maxDelayTarget": 20, "numRetries": 3}
+_RETRIES |= {"numMaxDelayRetries": 0, "numNoDelayRetries": 0, "numMinDelayRetries": 0}
+_HTTP_DELIVERY = {
+    "defaultHealthyRetryPolicy": {**_RETRIES, "backoffFunction": "linear"},
+    "disableSubscriptionOverrides": False,
+    "defaultRequestPolicy": {"headerContentType": "text/plain; charset=UTF-8"},
+}
+_OWNERS_ACTIONS = (
+    *("GetTopicAttributes", "SetTopicAttributes", "AddPermission", "RemovePermission"),
+    *("DeleteTopic", "Subscribe", "ListSubscriptionsByTopic", "Publish"),
+)
+
+
+def stored(name: str, value: str, arn: str) -> dict[str, str]:
+    """What an attribute changes in the record of the topic ``arn``. Raises AttributeValueError, SqsError."""
+    if name == "ArchivePolicy":
+        if value and read_json(name, value):
+            raise unsupported(name, "archives")
+        return {}
+    if name in _DOCUMENTS:
+        return {name: value and (_policy(value, arn) if name == "Policy" else _delivery_policy(value))}
+    if name not in _PATTERNS:
+        raise AttributeValueError("AttributeName")
+    text, (pattern, rule) = value.lower() if name == DEDUPLICATION else value, _PATTERNS[name]
+    is_valid = re.fullmatch(pattern, text, re.ASCII) and is_xml_text(text)
+    if not is_valid or (name == SIZE and not SIZE_BYTES_MIN <= int(text) <= MESSAGE_BYTES_MAX):
+        raise AttributeValueError(rule.format(name, excerpt(value)))
+    if name in (DEDUPLICATION, SCOPE) and not arn.endswith(".fifo"):
+        if text != "false":
+            raise AttributeValueError("AttributeName")
+        return {}
+    if name == SCOPE:
+        return {name: text, "DeduplicationScope": "messageGroup" if text == "MessageGroup" else ""}
+    return {name: text}
+
+
+def shown(topic: QueueMetadata, arn: str) -> dict[str, str]:
+    held = topic.attributes
+    http = msgspec.json.decode(held.get("DeliveryPolicy", "{}")).get("http", {})
+    return {
+        "Policy": _json(_default_policy(arn)),
+        "Owner": arn.split(":")[4],
+        "TopicArn": arn,
+        "DisplayName": "",
+        "EffectiveDeliveryPolicy": _json({"http": _HTTP_DELIVERY | {key: one for key, one in http.items() if one}}),
+        "SubscriptionsConfirmed": str(sum(name.startswith(SUBSCRIPTION_PREFIX) for name in held)),
+        "SubscriptionsPending": "0",
+        "SubscriptionsDeleted": "0",
+        **({"FifoTopic": "true", DEDUPLICATION: "false"} if topic.fifo else {}),
+        **{name: held[name] for name in (*_PATTERNS, *_DOCUMENTS) if name in held},
+    }
+
+
+def size_bytes_max(attributes: Mapping[str, str]) -> int:
+    return int(attributes.get(SIZE, SIZE_BYTES_DEFAULT))
+
+
+def read_json(name: str, text: str) -> Any:
+    """Raises AttributeValueError."""
+    try:
+        check_json_bounds(text)
+        if not is_xml_text(text):
+            raise ValueError("It has characters that XML 1.0 does not allow.")
+        return msgspec.json.decode(text)
+    except (ValueError, msgspec.MsgspecError) as error:
+        raise AttributeValueError(f"{name}: failed to parse JSON. {error}") from None
+
+
+def _policy(text: str, arn: str) -> str:
+    """The default policy is not stored, so a client that reads it and writes it back changes nobody's rights."""
+    try:
+        policy = read_json("Policy", text)
+    except AttributeValueError:
+        policy = None
+    if not isinstance(policy, dict):
+        raise AttributeValueError("Policy Error: null")
+    try:
+        return "" if policy == _default_policy(arn) else check_attributes({"Policy": text}, fifo=False)["Policy"]
+    except (InvalidAttributeError, TooManyStatementsError) as error:
+        raise AttributeValueError(f"Policy Error: {str(error).partition('Reason: ')[2] or error}") from None
+
+
+def _delivery_policy(text: str) -> str:
+    policy = read_json("DeliveryPolicy", text)
+    if len(text) > DOCUMENT_CHARACTERS_MAX or not (isinstance(policy, dict) and type(policy.get("http", {})) is dict):
+        rule = f"Must be a JSON object of at most {DOCUMENT_CHARACTERS_MAX} characters, in which http is an object."
+        raise AttributeValueError(f"DeliveryPolicy: {rule}")
+    return _json(policy)
+
+
+def _default_policy(arn: str) -> dict[str, Any]:
+    statement = {
+        "Sid": "__default_statement_ID",
+        "Effect": "Allow",
+        "Principal": {"AWS": "*"},
+        "Action": [f"SNS:{action}" for action in _OWNERS_ACTIONS],
+        "Resource": arn,
+        "Condition": {"StringEquals": {"AWS:SourceOwner": arn.split(":")[4]}},
+    }
+    return {"Version": "2008-10-17", "Id": "__default_policy_ID", "Statement": [statement]}
+
+
+def _json(value: object) -> str:
+    return msgspec.json.encode(value).decode()

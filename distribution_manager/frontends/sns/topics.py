@@ -1,0 +1,143 @@
+"""Finding the topic that an ARN names, and the operations on topics and their tags."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Iterable
+from contextlib import suppress
+from itertools import islice
+from typing import TypeVar
+
+from distribution_manager.core.cluster.records import QueueMetadata
+from distribution_manager.frontends.sns import attributes
+from distribution_manager.frontends.sns.errors import error, invalid, missing, unsupported
+from distribution_manager.frontends.sns.models import Request, Result, Tag
+from distribution_manager.frontends.sqs.call import Call
+from distribution_manager.frontends.sqs.errors import SqsError
+from distribution_manager.frontends.sqs.queues import decode_token
+from distribution_manager.queues.errors import AttributesDifferError, NoSuchQueueError
+from distribution_manager.queues.service import QueueService
+from distribution_manager.queues.text_validation import is_topic_name
+from distribution_manager.queues.topics import TopicService
+from shadowq.protocol.topics import TOPIC_NAME_CHARACTERS_MAX, TOPIC_PREFIX
+
+PAGE_ITEMS_MAX = 100
+ARN_PARTS = 6
+"""arn:aws:sns:REGION:ACCOUNT:NAME. A subscription's ARN has its id as one more."""
+
+T = TypeVar("T")
+
+
+class Topics:
+    def __init__(self, queues: QueueService, *, regional: bool) -> None:
+        self.service = TopicService(queues)
+        self.arn_of = queues.access.topic_arn
+        self.account = queues.access.account
+        self._region = queues.access.region if regional else None
+
+    def is_of_region(self, arn: str) -> bool:
+        return self._region in (None, arn.split(":")[3])
+
+    async def open(self, call: Call, arn: str, parameter: str = "TopicArn") -> QueueMetadata:
+        """The topic, if the principal may do the call's action on it."""
+        parts = arn_parts(arn, parameter)
+        is_of_topic = len(parts) == ARN_PARTS and parts[0] == "arn" and parts[2] == "sns" and is_topic_name(parts[5])
+        if not (is_of_topic and self.is_of_region(arn)):
+            raise invalid(parameter)
+        if parts[4] != self.account:
+            code = "ResourceNotFound" if parameter == "ResourceArn" else "NotFound"
+            raise error(code, f"Topic does not exist: this cluster has only the account {self.account}", 404)
+        topic = await self.service.open(TOPIC_PREFIX + parts[5], call.action, call.asker)
+        call.queue_name = topic.name
+        return topic
+
+    async def create(self, call: Call, request: Request) -> Result:
+        given, name = dict(request.attributes), TOPIC_PREFIX + request.name
+        fifo = given.pop("FifoTopic", "false")
+        if fifo.lower() not in ("true", "false"):
+            raise invalid("Attributes Reason: FifoTopic: Must be true or false.")
+        if not is_topic_name(request.name) or (fifo.lower() == "true") != name.endswith(".fifo"):
+            raise invalid("Topic Name")
+        call.check_permission(name)
+        if tags := _tags(request.tags):
+            call.check_permission(name, action="TagResource")
+        if request.data_protection_policy:
+            raise unsupported("DataProtectionPolicy", "data protection policies")
+        wanted: dict[str, str] = {}
+        for attribute, value in given.items():
+            wanted |= attributes.stored(attribute, value, self.arn_of(name))
+        topic = await self.service.create(name, wanted, tags, call.asker, call.begin_change())
+        if attributes.SIZE in wanted and attributes.SIZE not in topic.attributes:  # a queue's default is another
+            raise AttributesDifferError(attributes.SIZE)
+        if not tags.items() <= topic.tags.items():
+            raise invalid("Tags Reason: Topic already exists with different tags")
+        return Result(topic_arn=self.arn_of(name))
+
+    async def delete(self, call: Call, request: Request) -> None:
+        with suppress(NoSuchQueueError):
+            await self.service.delete(await self.open(call, request.topic_arn), call.asker, call.begin_change())
+
+    async def list_all(self, call: Call, request: Request) -> Result:
+        call.check_permission()
+        after = place_in(request.next_token)
+        found, token = page((name, {"TopicArn": self.arn_of(name)}) for name in self.service.listed() if name > after)
+        return Result(topics=found, next_token=token)
+
+    async def get_attributes(self, call: Call, request: Request) -> Result:
+        topic = await self.service.latest(await self.open(call, request.topic_arn))
+        return Result(attributes=attributes.shown(topic, self.arn_of(topic.name)))
+
+    async def set_attribute(self, call: Call, request: Request) -> None:
+        topic = await self.open(call, request.topic_arn)
+        changes = attributes.stored(request.attribute_name, request.attribute_value, self.arn_of(topic.name))
+        await self.service.fence(topic, call.asker, call.begin_change())
+        await self.service.set_attributes(topic, changes)
+
+    async def tag(self, call: Call, request: Request) -> Result:
+        topic = await self.open(call, request.resource_arn, "ResourceArn")
+        await self.service.tag(topic, _tags(request.tags), call.asker, call.begin_change())
+        return Result()
+
+    async def untag(self, call: Call, request: Request) -> Result:
+        topic = await self.open(call, request.resource_arn, "ResourceArn")
+        if not request.tag_keys:
+            raise missing("tagKeys")
+        await self.service.tag(topic, dict.fromkeys(request.tag_keys), call.asker, call.begin_change())
+        return Result()
+
+    async def list_tags(self, call: Call, request: Request) -> Result:
+        topic = await self.open(call, request.resource_arn, "ResourceArn")
+        return Result(tags=[Tag(key, value) for key, value in topic.tags.items()])
+
+
+def _tags(given: list[Tag]) -> dict[str, str]:
+    tags = {tag.key: tag.value for tag in given}
+    if len(tags) < len(given):
+        raise invalid("Duplicated keys are not allowed.")
+    return tags
+
+
+def arn_parts(arn: str, parameter: str) -> list[str]:
+    if len(parts := arn.split(":", ARN_PARTS)) < ARN_PARTS:
+        raise invalid(f"{parameter} Reason: An ARN must have at least {ARN_PARTS} elements, not {len(parts)}")
+    return parts
+
+
+def name_in(arn: str) -> str:
+    """The internal name of the topic in any ARN of SNS; "" if there is none."""
+    parts = arn.split(":", ARN_PARTS)
+    return TOPIC_PREFIX + parts[5][:TOPIC_NAME_CHARACTERS_MAX] if len(parts) >= ARN_PARTS else ""
+
+
+def page(items: Iterable[tuple[str, T]]) -> tuple[list[T], str | None]:
+    """``items``: each with its place, in their order. The token for the next page holds the last place of this one."""
+    found = list(islice(items, PAGE_ITEMS_MAX + 1))
+    last = found[PAGE_ITEMS_MAX - 1][0] if len(found) > PAGE_ITEMS_MAX else ""
+    return [item for _, item in found[:PAGE_ITEMS_MAX]], base64.urlsafe_b64encode(last.encode()).decode() or None
+
+
+def place_in(token: str) -> str:
+    with suppress(SqsError):
+        if not token or (place := decode_token(token)).startswith(TOPIC_PREFIX):
+            return token and place
+    raise invalid("NextToken")
