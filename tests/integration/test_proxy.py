@@ -62,10 +62,10 @@ def connect(cluster: LocalCluster, endpoints: list[str]) -> Iterator[Connect]:
     sessions = {"json": boto3.Session(), "query": boto3.Session(botocore_session=query)}
     with contextlib.ExitStack() as stack:
 
-        def connect(url: str, protocol: str = "json", secret: str = secret) -> Any:
+        def connect(url: str, protocol: str = "json", secret: str = secret, service: str = "sqs") -> Any:
             credentials = {"aws_access_key_id": key, "aws_secret_access_key": secret}
             options = {"verify": str(cluster.data_dir / "ca.pem"), "config": Config(retries={"max_attempts": 0})}
-            sqs = sessions[protocol].client("sqs", "us-east-1", endpoint_url=url, **credentials, **options)
+            sqs = sessions[protocol].client(service, "us-east-1", endpoint_url=url, **credentials, **options)
             return stack.enter_context(contextlib.closing(sqs))
 
         for direct in map(connect, endpoints):
@@ -162,3 +162,25 @@ def test_clients_outlive_their_region(
         wait_for(lambda: f"{endpoints[0]} is up again" in proxy.log.read_text(), WAIT_S)
         assert sorted(received, key=int) == bodies
         assert counts(connect(endpoints[0]), url) == (0, 0)
+
+
+@pytest.mark.parametrize("batch", [False, True])
+def test_a_publish_whose_answer_is_lost_is_delivered_once(
+    cluster: LocalCluster, endpoints: list[str], connect: Connect, tmp_path: Path, batch: bool
+) -> None:
+    sqs, name = connect(endpoints[1]), f"published-{batch}"
+    url = sqs.create_queue(QueueName=name)["QueueUrl"]
+    queue = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
+    with Relay(endpoints[0]) as relay, running_proxy(tmp_path, *options(cluster, relay.url, endpoints[1])) as proxy:
+        sns = connect(proxy.url, service="sns")
+        topic = sns.create_topic(Name=name)["TopicArn"]
+        sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=queue, Attributes={"RawMessageDelivery": "true"})
+        relay.mute = True
+        if batch:
+            sns.publish_batch(TopicArn=topic, PublishBatchRequestEntries=[{"Id": "a", "Message": "once"}])
+        else:
+            sns.publish(TopicArn=topic, Message="once")
+        sns.publish(TopicArn=topic, Message="last")
+        assert "calls now go to" in proxy.log.read_text()
+    received = [sqs.receive_message(QueueUrl=url, WaitTimeSeconds=20)["Messages"][0]["Body"] for _ in range(2)]
+    assert (received, counts(sqs, url)) == (["once", "last"], (0, 2))

@@ -15,8 +15,6 @@ import msgspec
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.queue_config.topic_attributes import SUBSCRIPTION_PREFIX
 from distribution_manager.frontends.sns.errors import AttributeValueError, unsupported
-from distribution_manager.queues.attribute_validation import check_attributes
-from distribution_manager.queues.errors import InvalidAttributeError, TooManyStatementsError
 from distribution_manager.queues.text_validation import is_xml_text
 from shadowq.protocol.limits import KIB, MESSAGE_BYTES_MAX
 from shadowq.text.json_bounds import check_json_bounds
@@ -67,6 +65,8 @@ def stored(name: str, value: str, arn: str) -> dict[str, str]:
             raise unsupported(name, "archives")
         return {}
     if name in _DOCUMENTS:
+        if len(value) > DOCUMENT_CHARACTERS_MAX:
+            raise AttributeValueError(f"{name} Error: It has more than {DOCUMENT_CHARACTERS_MAX} characters.")
         return {name: value and (_policy(value, arn) if name == "Policy" else _delivery_policy(value))}
     if name not in _PATTERNS:
         raise AttributeValueError("AttributeName")
@@ -116,24 +116,20 @@ def read_json(name: str, text: str) -> Any:
 
 
 def _policy(text: str, arn: str) -> str:
-    """The default policy is not stored, so a client that reads it and writes it back changes nobody's rights."""
+    """The topic service checks its content. The default is not stored: to write it back changes nobody's rights."""
     try:
         policy = read_json("Policy", text)
     except AttributeValueError:
         policy = None
     if not isinstance(policy, dict):
         raise AttributeValueError("Policy Error: null")
-    try:
-        return "" if policy == _default_policy(arn) else check_attributes({"Policy": text}, fifo=False)["Policy"]
-    except (InvalidAttributeError, TooManyStatementsError) as error:
-        raise AttributeValueError(f"Policy Error: {str(error).partition('Reason: ')[2] or error}") from None
+    return "" if policy == _default_policy(arn) else msgspec.json.format(text, indent=-1)
 
 
 def _delivery_policy(text: str) -> str:
     policy = read_json("DeliveryPolicy", text)
-    if len(text) > DOCUMENT_CHARACTERS_MAX or not (isinstance(policy, dict) and type(policy.get("http", {})) is dict):
-        rule = f"Must be a JSON object of at most {DOCUMENT_CHARACTERS_MAX} characters, in which http is an object."
-        raise AttributeValueError(f"DeliveryPolicy: {rule}")
+    if not (isinstance(policy, dict) and isinstance(policy.get("http", {}), dict)):
+        raise AttributeValueError("DeliveryPolicy: Must be a JSON object, in which http is an object.")
     return _json(policy)
 
 

@@ -28,7 +28,7 @@ def missing(member: str) -> SqsError:
     return error("ValidationError", f"{text}: Member must not be null")
 
 
-def sns_error(cause: Exception, operation: str) -> SqsError | None:  # noqa: PLR0911 - a table
+def sns_error(cause: Exception, operation: str) -> SqsError | None:  # noqa: PLR0911, PLR0912 - a table
     """For the errors of the topic service. None: SQS's error for it is SNS's, too."""
     attributes = "Attributes Reason: " if operation in ("CreateTopic", "Subscribe") else ""
     match cause:
@@ -54,6 +54,8 @@ def sns_error(cause: Exception, operation: str) -> SqsError | None:  # noqa: PLR
             return invalid(f"Tags Reason: {cause}")
         case FilterPolicyError() | AttributeValueError():
             return invalid(f"{attributes}{cause}")
+        case refusals.InvalidAttributeError() if str(cause).startswith("Invalid value for the parameter Policy."):
+            return invalid(f"{attributes}Policy Error: {str(cause).partition('Reason: ')[2]}")
         case refusals.InvalidAttributeError() | refusals.InvalidMessageError():
             return invalid(
                 str(cause).removeprefix("Invalid value for the parameter ").replace(". Reason", " Reason", 1)

@@ -33,6 +33,7 @@ class Subscriptions:
         self._service = topics.service
 
     async def subscribe(self, call: Call, request: Request) -> Result:
+        call.conditions = {**call.conditions, "sns:endpoint": request.endpoint}
         topic = await self._topics.open(call, request.topic_arn)
         if request.protocol in _OTHER_PROTOCOLS:
             raise unsupported("Protocol", f"{request.protocol}. Only this cluster's queues can subscribe, with sqs")

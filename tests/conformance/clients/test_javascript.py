@@ -23,6 +23,11 @@ def test_javascript(clients: Clients, endpoint: str, queues: tuple[str, str]) ->
     assert report["calls"] > 25
 
 
+def test_topics(clients: Clients, endpoint: str, queues: tuple[str, str]) -> None:
+    report = json.loads(run(["node", "topics.mjs", endpoint, *queues], clients.environment(), clients.javascript()))
+    assert report["operations"] == 16
+
+
 def test_javascript_through_the_proxy(clients: Clients, benches: dict[str, Bench], tmp_path: Path) -> None:
     """The SDK makes one attempt of each call. The manager stores the second send, but its answer never comes."""
     bench, folder, pipe = benches["json"], clients.javascript(), subprocess.PIPE

@@ -1,7 +1,7 @@
-"""Terraform's AWS provider creates, compares, changes and destroys queues. Skipped on machines without the provider.
+"""Terraform's AWS provider creates, compares, changes and destroys queues and topics. Skipped without the provider.
 
-The provider repeats its calls until changes have spread. That takes minutes, mostly spent asleep. So this test has its
-own marker and its own target in the Makefile.
+The provider repeats its calls until changes have spread. That takes minutes, mostly spent asleep. So these tests have
+their own marker and their own target in the Makefile.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from botocore.exceptions import ClientError
 
-from tests.conformance.conftest import Bench
+from tests.conformance.conftest import Bench, TopicBench, refusal
 
 from .conftest import HERE, Clients, run
 
@@ -61,3 +61,27 @@ def test_queues(clients: Clients, benches: dict[str, Bench], tmp_path: Path) -> 
     terraform("destroy", "-auto-approve", *settings(50))
     with pytest.raises(ClientError, match="NonExistentQueue"):
         bench.attributes(url)
+
+
+@pytest.mark.parametrize("by_protocol", ["cluster"], indirect=True)
+def test_topics(clients: Clients, topics: TopicBench, tmp_path: Path) -> None:
+    found, url = plugins(), topics.bench.queue()
+    shutil.copy(HERE / "terraform" / "topics" / "main.tf", tmp_path)
+    environment = clients.environment({"TF_IN_AUTOMATION": "1", "CHECKPOINT_DISABLE": "1", "TF_INPUT": "0"})
+    environment |= {"TF_VAR_endpoint": topics.bench.endpoint, "TF_VAR_queue": url.rpartition("/")[2]}
+
+    def terraform(*arguments: str) -> str:
+        return run(["terraform", *arguments, "-no-color"], environment, tmp_path)
+
+    terraform("init", f"-plugin-dir={found}")
+    small, large = (json.dumps({"order": {"kind": kind}}) for kind in ("small", "large"))
+    for filtered, arriving in ("true", [large]), ("false", [small, large]):
+        environment["TF_VAR_filtered"] = filtered
+        terraform("apply", "-auto-approve")
+        assert "No changes." in terraform("plan", "-detailed-exitcode")
+        arn = json.loads(terraform("output", "-json"))["topic"]["value"]
+        for message in small, large:
+            topics.sns.publish(TopicArn=arn, Message=message)
+        assert topics.bodies(url, len(arriving)) == arriving
+    terraform("destroy", "-auto-approve")
+    assert refusal(topics.attributes, arn)[1] == "NotFound"

@@ -202,3 +202,15 @@ def test_a_signature_names_the_callers_home(credential: str, home: Home) -> None
     signed = HttpRequest("POST", "/", Headers.of([(b"authorization", text.encode())]))
     presigned = HttpRequest("GET", f"/?X-Amz-Credential={credential.replace('/', '%2F')}&X-Amz-Expires=60", Headers())
     assert caller_home(signed, Home(OURS, IRELAND)) == caller_home(presigned, Home(OURS, IRELAND)) == home
+
+
+def test_a_topic_belongs_to_its_region_and_other_accounts_reach_it(separate: ShadowQ) -> None:
+    with client(separate, IRELAND, OURS, "sns") as sns, client(separate, IRELAND, THEIRS, "sns") as other_account:
+        topic = sns.create_topic(Name="orders")["TopicArn"]
+        assert topic == f"arn:aws:sns:{IRELAND}:{OURS}:orders"
+        assert other_account.list_topics()["Topics"] == []
+        other_account.publish(TopicArn=topic, Message="x")
+    with client(separate, VIRGINIA, OURS, "sns") as other_region:
+        other_region.create_topic(Name="orders")
+        with pytest.raises(ClientError, match="Invalid parameter: TopicArn"):
+            other_region.publish(TopicArn=topic, Message="x")

@@ -215,9 +215,7 @@ def test_an_outbox_is_named_if_it_stands_still_or_piles_up() -> None:
     assert found(outbox(7), outbox(7, 9)) == found(outbox(7, 59_000), outbox(8, 59_000)) == [("outbox", "orders")]
     assert found(outbox(7, target=OUTSIDE)) == [("bridge", "orders")]
     (finding,) = diagnose(outbox(7), outbox(7))
-    assert "Create a missing dead-letter" in finding.remedy, (
-        "shadowq why only says that there is no such queue"
-    )
+    assert "Create a missing dead-letter" in finding.remedy, "shadowq why only says that there is no such queue"
 
 
 def test_a_manager_without_links_to_others(look: Look) -> None:
