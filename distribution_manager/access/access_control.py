@@ -1,7 +1,8 @@
-"""Decides what a principal may do, by the grants of its access key and by the queue's policy.
+"""Decides what a principal may do, by the grants of its access key and by the policy of the queue or topic.
 
 Model: an explicit deny wins. A principal of the cluster's own account needs the consent of one: its key's grants, or
 the queue's policy. A principal of another account needs both, as in AWS.
+A topic writes to a queue as the service sns.amazonaws.com, by the right of whoever has subscribed the queue.
 Invariant: where a stored policy cannot be read, the action is denied.
 Source: https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_policies_evaluation-logic.html
 """
@@ -16,17 +17,30 @@ from dataclasses import KW_ONLY, dataclass
 from datetime import UTC, datetime
 
 from distribution_manager.access.ineffective_denies import ineffective_denies
-from distribution_manager.access.policy import AccessRequest, Decision, KeptPolicies, Policy, read_policy
+from distribution_manager.access.policy import (
+    SNS,
+    SQS,
+    TOPIC_PRINCIPAL,
+    AccessRequest,
+    Decision,
+    KeptPolicies,
+    Policy,
+    read_policy,
+)
 from distribution_manager.access.policy_conditions import Context, PolicyError, ValueTooLongError
 from distribution_manager.access.principals import Principal
 from distribution_manager.core.cluster.records import QueueMetadata
 from shadowq.protocol.errors import RejectedError
-from shadowq.protocol.topics import TOPIC_PREFIX
+from shadowq.protocol.topics import TOPIC_PREFIX, is_topic
 from shadowq.protocol.versions import WIDER_POLICIES
 from shadowq.text.quoting import excerpt
+from shadowq.text.text_files import TextFileError, parse_json
 
-REPAIRS = frozenset({"DeleteQueue", "GetQueueAttributes", "RemovePermission", "SetQueueAttributes"})
-"""Where a queue's policy cannot be read, the key's grants alone decide these actions: they can replace the policy."""
+REPAIRS = frozenset(
+    {"DeleteQueue", "GetQueueAttributes", "RemovePermission", "SetQueueAttributes"}
+    | {"DeleteTopic", "GetTopicAttributes", "SetTopicAttributes"}
+)
+"""Where a policy cannot be read, the key's grants alone decide these actions: they can replace the policy."""
 _BELOW_VERSION = {
     3: "Each statement needs a Resource that is * or the ARN of a queue",
     WIDER_POLICIES: "Set operators and their keys, placeholders for ARNs, aws:TokenIssueTime, and a Deny for a session "
@@ -54,7 +68,10 @@ class AccessControl:
     now_s: Callable[[], float] = time.time
 
     def __post_init__(self) -> None:
-        self._policies = KeptPolicies()
+        self._policies, self._topic_policies = KeptPolicies(SQS), KeptPolicies(SNS)
+        self._second = 0
+        self._for_topics: dict[tuple[str, str], tuple[QueueMetadata, Decision]] = {}
+        """What queues say to topics, by the names of both. It is kept for one second: a condition may test the time."""
 
     def queue_arn(self, name: str) -> str:
         """The name by which policies call a queue."""
@@ -76,12 +93,46 @@ class AccessControl:
 
         Returns whether only the queue's policy consents to that.
         """
-        self.check(principal, "SendMessage", queue_name, queue, conditions)
+        with suppress(AccessDeniedError):  # Whoever may set the policy could allow itself to send.
+            self.check(principal, "SetQueueAttributes", queue_name, queue, conditions)
+            return False
+        try:
+            self.check(principal, "SendMessage", queue_name, queue, conditions)
+        except AccessDeniedError:
+            if queue is None or not self.lets_in(topic_name, queue, by_policy=True):
+                raise
+            # A Deny for the principal holds through a topic, too, unless it excepts that topic.
+            if (
+                self._decision(principal, "SendMessage", queue, {**conditions, **self._source(topic_name)})
+                is Decision.DENY
+            ):
+                raise
+            return True
         return False
 
     def lets_in(self, topic_name: str, queue: QueueMetadata, *, by_policy: bool) -> bool:
         """Whether the queue still takes the topic's messages. ``by_policy``: see ``check_subscriber``."""
-        return not by_policy
+        if not self.enforced or "Policy" not in queue.attributes:
+            return not (self.enforced and by_policy)
+        if (second := int(self.now_s())) != self._second:
+            self._second, self._for_topics = second, {}
+        known = self._for_topics.get((topic_name, queue.name))
+        if known is None or known[0] is not queue:
+            access = AccessRequest(TOPIC_PRINCIPAL, "", "SendMessage", self.queue_arn(queue.name))
+            keys = {**self._source(topic_name), "aws:principalisawsservice": "true", "aws:securetransport": "true"}
+            decision = self._decide(queue, access, lambda: {**keys, **self._surroundings(queue.tags)})
+            known = self._for_topics[topic_name, queue.name] = queue, decision
+        return known[1] is Decision.ALLOW if by_policy else known[1] is not Decision.DENY
+
+    def _source(self, topic_name: str) -> dict[str, str]:
+        """The condition keys by which a queue's policy knows a topic."""
+        return {
+            "aws:principalservicename": TOPIC_PRINCIPAL,
+            "aws:principalservicenameslist": TOPIC_PRINCIPAL,
+            "aws:sourceaccount": self.account,
+            "aws:sourcearn": self.topic_arn(topic_name),
+            "aws:sourceowner": self.account,
+        }
 
     def check(
         self,
@@ -96,14 +147,18 @@ class AccessControl:
         ``action``: one of ``policy.ACTIONS``. ``queue_name``: "" where the action concerns no single queue. ``queue``:
         None where the queue does not exist (yet). ``conditions``: what the front end knows of the request, by condition
         key in lower case: ``aws:securetransport``, ``aws:sourceip``, ``aws:useragent``, ``aws:referer``.
+        A topic has ``policy.TOPIC_ACTIONS``, and names with TOPIC_PREFIX. Subscribe also needs ``sns:endpoint``.
         """
         if not self.enforced:
             return
+        if action == "SetQueueAttributes" and is_topic(queue_name):
+            action = "SetTopicAttributes"
+        elif action == "Subscribe":
+            conditions = {**conditions, "sns:protocol": "sqs"}
         by_key = principal.allows(action, queue_name)
-        policy = queue.attributes.get("Policy") if queue is not None else None
         decision = Decision.NOTHING
-        if queue is not None and policy is not None:
-            decision = self._decision(policy, principal, action, queue, conditions)
+        if queue is not None and "Policy" in queue.attributes:
+            decision = self._decision(principal, action, queue, conditions)
             if decision is Decision.DENY:
                 raise self._denied(principal, action, queue_name, "with an explicit deny in a resource-based policy")
         if principal.account == self.account:
@@ -112,60 +167,86 @@ class AccessControl:
             allowed = by_key and decision is not Decision.NOTHING
         if not allowed:
             lacking = "resource" if by_key else "identity"
-            reason = f"because no {lacking}-based policy allows the sqs:{action.lower()} action"
+            reason = f"because no {lacking}-based policy allows the {_full_action(action, queue_name)} action"
             raise self._denied(principal, action, queue_name, reason)
 
     def check_enforceable(self, queue_name: str, policy: str, stored: str, cluster_version: int) -> None:
-        """For a policy that is to replace ``stored``, or "". What is stored already may stay. Raises PolicyError."""
+        """For a policy that is to replace ``stored``, or "". What is stored already may stay. Raises PolicyError.
+
+        A topic's policy needs no other check. Its syntax is checked also where nothing is enforced.
+        """
+        service = SNS if is_topic(queue_name) else SQS
+        if service is SNS and policy != stored:
+            read_policy(policy, SNS)
+            try:
+                parse_json(policy, "The policy")  # Of a field that comes twice, the first would be dropped.
+            except TextFileError as error:
+                raise PolicyError(str(error)) from None
         if not self.enforced or policy == stored:
             return
-        arn, before, known = self.queue_arn(queue_name), Policy(()), set()
+        arn, before, known = self._arn(queue_name), Policy(()), set()
         with suppress(PolicyError):
-            before = read_policy(stored)
-            known = set(ineffective_denies(stored, arn))
-        if (version := read_policy(policy).without(before).version) > cluster_version:
+            before = read_policy(stored, service)
+            known = set(ineffective_denies(stored, arn, service))
+        if (version := read_policy(policy, service).without(before).version) > cluster_version:
             raise PolicyError(f"{_BELOW_VERSION[version]}, until an operator has run: shadowq upgrade --finish")
-        for reason in ineffective_denies(policy, arn):
+        for reason in ineffective_denies(policy, arn, service):
             if reason not in known:
                 raise PolicyError(reason)
 
     def _decision(
-        self, text: str, principal: Principal, action: str, queue: QueueMetadata, conditions: Mapping[str, str]
+        self, principal: Principal, action: str, queue: QueueMetadata, conditions: Mapping[str, str]
     ) -> Decision:
-        """What the queue's policy says."""
+        """What the queue's policy says to a client."""
+        access = AccessRequest(principal.arn, principal.account, action, self._arn(queue.name), principal.session)
         try:
-            policy = self._policies.read(text)
-        except PolicyError as error:
-            _log.warning("the policy of queue %s cannot be read: %s", queue.name, error)
-            return Decision.NOTHING if action in REPAIRS else Decision.DENY
-        access = AccessRequest(principal.arn, principal.account, action, self.queue_arn(queue.name), principal.session)
-        try:
-            return policy.decide(access, lambda: self.context(principal, queue.tags, conditions))
+            return self._decide(queue, access, lambda: self.context(principal, queue.tags, conditions))
         except ValueTooLongError as error:
             raise self._denied(principal, action, queue.name, f"because {error}") from None
 
+    def _decide(self, queue: QueueMetadata, access: AccessRequest, context: Callable[[], Context]) -> Decision:
+        try:
+            policy = (self._topic_policies if is_topic(queue.name) else self._policies).read(queue.attributes["Policy"])
+        except PolicyError as error:
+            _log.warning("the policy of queue %s cannot be read: %s", queue.name, error)
+            return Decision.NOTHING if access.action in REPAIRS else Decision.DENY
+        return policy.decide(access, context)
+
     def context(self, principal: Principal, tags: Mapping[str, str], conditions: Mapping[str, str]) -> Context:
         """All condition keys of the request, in lower case."""
-        now_s = self.now_s()
         return {
             **conditions,
-            "aws:currenttime": datetime.fromtimestamp(now_s, UTC).isoformat(),
-            "aws:epochtime": str(int(now_s)),
             "aws:principalaccount": principal.account,
             "aws:principalarn": principal.arn,
             "aws:principalisawsservice": "false",
+            **_identity_keys(principal),
+            **self._surroundings(tags),
+        }
+
+    def _surroundings(self, tags: Mapping[str, str]) -> Context:
+        """The condition keys that do not depend on who asks."""
+        now_s = self.now_s()
+        return {
+            "aws:currenttime": datetime.fromtimestamp(now_s, UTC).isoformat(),
+            "aws:epochtime": str(int(now_s)),
             "aws:requestedregion": self.region,
             "aws:resourceaccount": self.account,
-            **_identity_keys(principal),
             "aws:viaawsservice": "false",
             **{f"aws:resourcetag/{key.lower()}": value for key, value in tags.items()},
         }
 
     def _denied(self, principal: Principal, action: str, queue_name: str, reason: str) -> AccessDeniedError:
         return AccessDeniedError(
-            f"User: {principal.arn} is not authorized to perform: sqs:{action.lower()} "
-            f"on resource: {self.queue_arn(excerpt(queue_name))} {reason}"
+            f"User: {principal.arn} is not authorized to perform: {_full_action(action, queue_name)} "
+            f"on resource: {self._arn(excerpt(queue_name))} {reason}"
         )
+
+    def _arn(self, name: str) -> str:
+        return self.topic_arn(name) if is_topic(name) else self.queue_arn(name)
+
+
+def _full_action(action: str, name: str) -> str:
+    return f"sns:{action}" if is_topic(name) else f"sqs:{action.lower()}"
 
 
 def _identity_keys(principal: Principal) -> Context:

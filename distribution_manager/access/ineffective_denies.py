@@ -13,25 +13,25 @@ import msgspec
 
 from distribution_manager.access.iam_wildcards import any_matcher, matcher
 from distribution_manager.access.key_cache import is_queue_pattern
-from distribution_manager.access.policy import ACTIONS, BATCHES, names_queues
+from distribution_manager.access.policy import SQS, Service, names_queues
 from distribution_manager.access.policy_conditions import read_operator
 from distribution_manager.access.principal_arns import read_arn
 from shadowq.text.quoting import excerpt
 
-_QUEUE_ACTIONS = (ACTIONS | BATCHES.keys()) - {"CreateQueue", "ListQueues"}
-"""No queue's policy is asked about the other two."""
+_NEVER_ASKED = {"CreateQueue", "ListQueues", "CreateTopic", "ListTopics", "ListSubscriptions"}
+"""No policy is asked about these actions."""
 _IAM_ID = re.compile(r"(AIDA|AROA)([A-Z0-9]{17}|[A-Z0-9]*[*?])")
 """What AWS has as the aws:userid of a user or role, or a pattern for it."""
 
 
-def ineffective_denies(policy: str, queue_arn: str) -> Iterator[str]:
+def ineffective_denies(policy: str, queue_arn: str, service: Service = SQS) -> Iterator[str]:
     """A sentence about each, with the remedy. ``policy``: a text that ``read_policy`` accepts."""
     for statement in _listed(msgspec.json.decode(policy)["Statement"]):
         if statement["Effect"] == "Deny":
             for part, remedy in (
                 *_principals(statement["Principal"]),
-                *_actions(_listed(statement.get("Action", "*"))),
-                *_resources(_listed(statement.get("Resource", "*")), queue_arn),
+                *_actions(_listed(statement.get("Action", "*")), service),
+                *_resources(_listed(statement.get("Resource", "*")), queue_arn, service),
                 *_conditions(statement.get("Condition", {}), queue_arn.split(":")[4]),
             ):
                 yield f"A Deny for {excerpt(part)} has no effect: {remedy}."
@@ -47,24 +47,26 @@ def _principals(element: Any) -> Iterator[tuple[str, str]]:
             yield name, "name an account, a user, a role or a role's session"
 
 
-def _actions(patterns: list[str]) -> Iterator[tuple[str, str]]:
+def _actions(patterns: list[str], service: Service) -> Iterator[tuple[str, str]]:
     names = [pattern.rpartition(":")[2] for pattern in patterns]
     denied = any_matcher(names, ignore_case=True)
-    for batch, single in BATCHES.items():
-        if denied(batch) and not denied(single):
-            yield f"sqs:{batch}", f"deny sqs:{single}, which covers batches"
+    for covered, action in service.covered.items():
+        if denied(covered) and not denied(action):
+            what = "batches" if covered.endswith("Batch") else "it"
+            yield f"{service.name}:{covered}", f"deny {service.name}:{action}, which covers {what}"
     for name in names:
-        if not any(map(matcher(name, ignore_case=True), _QUEUE_ACTIONS)):
-            yield f"sqs:{name}", "only the grants of a key or role decide this action"
+        if not any(map(matcher(name, ignore_case=True), (service.actions | service.covered.keys()) - _NEVER_ASKED)):
+            yield f"{service.name}:{name}", "only the grants of a key or role decide this action"
 
 
-def _resources(patterns: list[str], queue_arn: str) -> Iterator[tuple[str, str]]:
+def _resources(patterns: list[str], queue_arn: str, service: Service) -> Iterator[tuple[str, str]]:
     """A statement may be for queues of other names: tools attach one policy to several."""
     if not any_matcher(patterns)(queue_arn):
         for pattern in patterns:
             name = pattern.rpartition(":")[2]
-            if not (names_queues(pattern) and is_queue_pattern(name)) or matcher(name)(queue_arn.rpartition(":")[2]):
-                yield pattern, f"this queue's ARN is {queue_arn}"
+            is_arn = names_queues(pattern, service) and is_queue_pattern(name)
+            if not is_arn or matcher(name)(queue_arn.rpartition(":")[2]):
+                yield pattern, f"this {service.noun}'s ARN is {queue_arn}"
 
 
 def _conditions(element: dict[str, dict[str, Any]], account: str) -> Iterator[tuple[str, str]]:

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from distribution_manager.access.bearer_tokens import TokenChecker, UnauthenticatedError
 from distribution_manager.access.iam_wildcards import matcher
-from distribution_manager.access.policy import ACTIONS
+from distribution_manager.access.policy import ACTIONS, TOPIC_ACTIONS
 from distribution_manager.access.principals import Principal
 from distribution_manager.access.rate_limits import ClientConnection, ConnectionLimit, ThrottledError, TokenBucket
 from distribution_manager.access.secret_encryption import SecretCipher, SecretCipherError
@@ -69,17 +69,22 @@ def is_queue_pattern(text: str) -> bool:
 
 
 def nonempty(grants: tuple[Grant, ...]) -> tuple[Grant, ...]:
-    """In a file, a grant may have lost its last action or queue. That is a revocation, not a mistake."""
-    return tuple(grant for grant in grants if grant.actions and grant.queues)
+    """In a file, a grant may have lost its last action, queue or topic. That is a revocation, not a mistake."""
+    return tuple(grant for grant in grants if grant.actions and (grant.queues or grant.topics))
 
 
 def check_grant(grant: Grant) -> None:
-    if not grant.actions or not grant.queues or not all((*grant.actions, *grant.queues)):
-        raise InvalidKeyError("grants: each must name actions and queues")
+    names = (*grant.queues, *(grant.topics or ()))
+    if not grant.actions or not names or not all((*grant.actions, *names)):
+        raise InvalidKeyError("grants: each must name actions and queues or topics")
+    if not all(map(is_queue_pattern, grant.topics or ())):
+        raise InvalidKeyError("grants: topics are names with wildcards, not ARNs")
     for action in grant.actions:
         matches = matcher(action, ignore_case=True)
-        if not any(matches(known) for known in ACTIONS):
-            raise InvalidKeyError(f"grants: {action!r} is not an SQS action")
+        if not any(map(matches, ACTIONS if grant.topics is None else ACTIONS | TOPIC_ACTIONS)):
+            hint = ", and the grant names no topics" if any(map(matches, TOPIC_ACTIONS)) else ""
+            kinds = "SQS" if grant.topics is None else "SQS or SNS"
+            raise InvalidKeyError(f"grants: {action!r} is not an {kinds} action{hint}")
 
 
 @dataclass(eq=False, slots=True)

@@ -1,4 +1,4 @@
-"""Reads and evaluates a queue's Policy attribute, which is written in the policy language of AWS IAM.
+"""Reads and evaluates the Policy attribute of a queue or topic, which is written in the policy language of AWS IAM.
 
 Model: a policy becomes a list of statements. A request has a principal, an action, a resource and condition keys. An
 explicit deny wins over every allow.
@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import enum
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 import msgspec
@@ -56,6 +56,17 @@ BATCHES = {
     "SendMessageBatch": "SendMessage",
 }
 """Batch operations, and the actions whose permission they need. An Allow may name a batch, which has no effect."""
+TOPIC_ACTIONS = frozenset(
+    {"CreateTopic", "DeleteTopic", "GetTopicAttributes", "SetTopicAttributes", "ListTopics", "Publish"}
+    | {"TagResource", "UntagResource", "ListTagsForResource", "ListSubscriptions", "ListSubscriptionsByTopic"}
+    | {"Subscribe", "Unsubscribe", "GetSubscriptionAttributes", "SetSubscriptionAttributes"}
+)
+_ONLY_AT_AWS = {"AddPermission", "RemovePermission", "ConfirmSubscription"} | {
+    f"{verb}DataProtectionPolicy" for verb in ("Get", "Put")
+}
+"""Policies of topics name these actions, which nobody can call here."""
+TOPIC_PRINCIPAL = "sns.amazonaws.com"
+"""Who sends a topic's messages to a queue. No client has this name."""
 _STATEMENT_FIELDS = frozenset(
     {"Sid", "Effect", "Principal", "Action", "NotAction", "Resource", "NotResource", "Condition"}
 )
@@ -63,6 +74,26 @@ _ACCOUNT = re.compile(r"\d{12}", re.ASCII)
 _ROOT = re.compile(r"arn:aws[a-z-]*:iam::(\d{12}):root", re.ASCII)
 _PRINCIPAL = re.compile(r"arn:aws[a-z-]*:(?:iam|sts)::\d{12}:[a-z-]+/[!-)+->@-~]+", re.ASCII)
 _SERVICE = re.compile(r"[a-z0-9.-]+\.amazonaws\.com(?:\.cn)?", re.ASCII)
+
+
+class Service(NamedTuple):
+    """What its policies may name. ``covered``: more actions, with those that decide them. ``keys``: of conditions."""
+
+    name: str
+    noun: str
+    actions: frozenset[str]
+    covered: Mapping[str, str]
+    keys: tuple[str, ...] = ()
+
+
+SQS = Service("sqs", "queue", ACTIONS, BATCHES)
+SNS = Service(
+    "sns",
+    "topic",
+    TOPIC_ACTIONS | _ONLY_AT_AWS,
+    {"PublishBatch": "Publish", "Receive": "Subscribe"},
+    ("sns:endpoint", "sns:protocol"),
+)
 
 
 class Decision(enum.Enum):
@@ -133,7 +164,8 @@ class Policy(NamedTuple):
 class KeptPolicies:
     """Reads each policy once. They count by their length: one may be a hundred times as large as another."""
 
-    def __init__(self) -> None:
+    def __init__(self, service: Service = SQS) -> None:
+        self._service = service
         self._policies: dict[str, Policy] = {}
         self._characters = 0
 
@@ -141,7 +173,7 @@ class KeptPolicies:
         """Raises PolicyError."""
         policy = self._policies.get(text)
         if policy is None:
-            policy = read_policy(text)
+            policy = read_policy(text, self._service)
             if self._characters + len(text) > KEPT_CHARACTERS_MAX:
                 self._policies, self._characters = {}, 0
             self._policies[text] = policy
@@ -149,7 +181,7 @@ class KeptPolicies:
         return policy
 
 
-def read_policy(text: str) -> Policy:
+def read_policy(text: str, service: Service = SQS) -> Policy:
     """Raises PolicyError."""
     try:
         check_json_bounds(text)
@@ -169,10 +201,10 @@ def read_policy(text: str) -> Policy:
     listed = document.get("Statement")
     statements = listed if isinstance(listed, list) else [listed]
     variables = version == VERSION_WITH_VARIABLES
-    return Policy(tuple(_statement(statement, variables) for statement in statements))
+    return Policy(tuple(_statement(statement, variables, service) for statement in statements))
 
 
-def _statement(element: Any, variables: bool) -> _Statement:
+def _statement(element: Any, variables: bool, service: Service) -> _Statement:
     if not isinstance(element, dict):
         raise PolicyError("Every Statement must be an object.")
     unknown = sorted(element.keys() - _STATEMENT_FIELDS)
@@ -189,8 +221,8 @@ def _statement(element: Any, variables: bool) -> _Statement:
     else:  # SQS stores it, and does not say what it means. So it may deny, and never allows
         resource, of_queues = (lambda _: deny), False
     principal, principal_version = _principal(element.get("Principal"), deny)
-    action = _either(element, "Action", _actions)
-    conditions = read_conditions(element.get("Condition", {}), variables=variables, deny=deny)
+    action = _either(element, "Action", lambda patterns: _actions(patterns, service))
+    conditions = read_conditions(element.get("Condition", {}), service.keys, variables=variables, deny=deny)
     version = max(
         1 if of_queues else WIDER_ATTRIBUTES, principal_version, *(condition.version for condition in conditions)
     )
@@ -214,17 +246,13 @@ def _strings(value: object, name: str) -> list[str]:
     return texts
 
 
-def _actions(patterns: list[str]) -> Matcher:
+def _actions(patterns: list[str], service: Service) -> Matcher:
     bare = []
     for pattern in patterns:
-        service, colon, action = pattern.partition(":")
-        if pattern == "*":
-            action = "*"
-        elif service.lower() != "sqs" or not colon:
-            raise PolicyError(f"Action {pattern} is not an SQS action.")
+        prefix, _, action = (f"{service.name}:*" if pattern == "*" else pattern).partition(":")
         matches = matcher(action, ignore_case=True)
-        if not any(matches(known) for known in ACTIONS | BATCHES.keys()):
-            raise PolicyError(f"Action {pattern} is not an SQS action.")
+        if prefix.lower() != service.name or not any(map(matches, service.actions | service.covered.keys())):
+            raise PolicyError(f"Action {pattern} is not an {service.name.upper()} action.")
         bare.append(action)
     return any_matcher(bare, ignore_case=True)
 
@@ -236,9 +264,9 @@ def _resources(patterns: list[str], variables: bool) -> Matcher:
     return any_matcher(patterns)
 
 
-def names_queues(pattern: str) -> bool:
+def names_queues(pattern: str, service: Service = SQS) -> bool:
     parts = pattern.split(":")
-    return pattern == "*" or (len(parts) == 6 and parts[0] == "arn" and parts[2] == "sqs")
+    return pattern == "*" or (len(parts) == 6 and parts[0] == "arn" and parts[2] == service.name)
 
 
 # --- principals ----------------------------------------------------------------------------------------------------
@@ -253,8 +281,9 @@ def _principal(element: object, deny: bool) -> tuple[Callable[[AccessRequest], D
     unknown = sorted(element.keys() - {"AWS", "Service"})
     if unknown:
         raise PolicyError(f"Principal of type {unknown[0]} is not supported.")
-    for service in _strings(element["Service"], "Principal") if "Service" in element else ():
-        # services of AWS never call here, so the statement allows nobody
+    services = _strings(element["Service"], "Principal") if "Service" in element else []
+    names_topics = TOPIC_PRINCIPAL in services or "*" in services  # The other services of AWS never call here.
+    for service in services:
         if service != "*" and not _SERVICE.fullmatch(service):
             raise PolicyError(f"Principal {service} is not a service.")
     accounts, arns = set(), set()
@@ -269,6 +298,8 @@ def _principal(element: object, deny: bool) -> tuple[Callable[[AccessRequest], D
     named = {text: arn for text in arns if (arn := read_arn(text))}
 
     def decide(access: AccessRequest) -> Decision:
+        if names_topics and access.principal == TOPIC_PRINCIPAL:
+            return Decision.ALLOW
         if "*" in arns or any(arn.covers(access.principal, access.session, deny=deny) for arn in named.values()):
             return Decision.ALLOW
         return Decision.DELEGATED if access.account in accounts else Decision.NOTHING

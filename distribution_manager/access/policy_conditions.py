@@ -65,8 +65,8 @@ KEYS_NEVER_THERE = _SET_KEYS | frozenset(
         "aws:vpcsourceip",
     }
 )
-"""Keys that AWS sets for its services, organisations, networks and MFA. Requests here never have them, like
-requests to AWS with a plain access key. Conditions on them are evaluated in the same way."""
+"""Keys that AWS sets for its services, organisations, networks and MFA. Clients' requests never have them, like
+requests to AWS with a plain access key. Conditions on them are evaluated in the same way. A topic has some of them."""
 _RESOURCE_TAG = "aws:resourcetag/"
 
 
@@ -101,8 +101,13 @@ class Condition(NamedTuple):
         return any(map(self.test, spellings)) is not self.negated
 
 
-def read_conditions(element: object, *, variables: bool, deny: bool) -> tuple[Condition, ...]:
-    """``variables``: whether ``${...}`` has a meaning in the policy's version. Raises PolicyError."""
+def read_conditions(
+    element: object, own_keys: tuple[str, ...], *, variables: bool, deny: bool
+) -> tuple[Condition, ...]:
+    """``variables``: whether ``${...}`` has a meaning in the policy's version. Raises PolicyError.
+
+    ``own_keys``: those that only this service has.
+    """
     if not isinstance(element, dict):
         raise PolicyError("Condition must be an object of operators.")
     conditions = []
@@ -110,7 +115,8 @@ def read_conditions(element: object, *, variables: bool, deny: bool) -> tuple[Co
         if not isinstance(keys, dict) or not keys:
             raise PolicyError(f"Condition operator {operator} must have an object of keys.")
         for key, values in keys.items():
-            _check_key(key)
+            if key.lower() not in own_keys:
+                _check_key(key)
             conditions.append(_condition(operator, key.lower(), _texts(values, key), variables=variables, deny=deny))
     return tuple(conditions)
 

@@ -9,10 +9,11 @@ from dataclasses import dataclass, field
 from distribution_manager.access.iam_wildcards import Matcher, any_matcher
 from distribution_manager.access.rate_limits import TokenBucket
 from distribution_manager.core.cluster.records import Grant
+from shadowq.protocol.topics import TOPIC_NAME_CHARACTERS_MAX, TOPIC_PREFIX, is_topic
 
 ALLOWED_CACHE_MAX = 10_000
-NAME_CHARACTERS_MAX = 128
-"""More than the name of any queue. Of a longer text only so much is matched, and nothing is kept."""
+NAME_CHARACTERS_MAX = len(TOPIC_PREFIX) + TOPIC_NAME_CHARACTERS_MAX
+"""Of the name of any queue or topic. Of a longer text only so much is matched, and nothing is kept."""
 
 
 @dataclass(eq=False, slots=True)
@@ -34,12 +35,15 @@ class Principal:
     issued_s: int = 0
     send_quota: TokenBucket | None = None
     arn: str = field(init=False)
-    _matchers: list[tuple[Matcher, Matcher]] = field(init=False)
+    _matchers: list[tuple[Matcher, Matcher, Matcher]] = field(init=False)
     _allowed: dict[tuple[str, str], bool] = field(init=False, default_factory=dict)
 
     def __post_init__(self) -> None:
         self.arn = f"arn:aws:iam::{self.account}:user/{self.user}" if self.user else ""
-        self._matchers = [(any_matcher(one.actions, ignore_case=True), any_matcher(one.queues)) for one in self.grants]
+        self._matchers = [
+            (any_matcher(one.actions, ignore_case=True), any_matcher(one.queues), any_matcher(one.covered_topics))
+            for one in self.grants
+        ]
 
     def __repr__(self) -> str:
         return f"Principal({self.sender_id!r})"
@@ -63,12 +67,15 @@ class Principal:
         return self if self.look_up is None else self.look_up()
 
     def allows(self, action: str, queue_name: str) -> bool:
-        """Whether the key's own grants allow the action on a queue of that name."""
+        """Whether the key's own grants allow the action on a queue or topic of that name."""
         asked = (action, queue_name)
         allowed = self._allowed.get(asked)
         if allowed is None:
             name = queue_name[:NAME_CHARACTERS_MAX]
-            allowed = any(actions(action) and queues(name) for actions, queues in self._matchers)
+            allowed = any(
+                actions(action) and (topics(name.removeprefix(TOPIC_PREFIX)) if is_topic(name) else queues(name))
+                for actions, queues, topics in self._matchers
+            )
             if len(self._allowed) >= ALLOWED_CACHE_MAX:
                 self._allowed.clear()
             if name == queue_name:

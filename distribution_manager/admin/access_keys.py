@@ -19,13 +19,14 @@ import msgspec
 from distribution_manager.access.key_cache import InvalidKeyError, check_record
 from distribution_manager.access.secret_encryption import SecretCipher, SecretCipherError
 from distribution_manager.admin.route_dispatch import Call, RefusalError, handles
-from distribution_manager.core.cluster.records import AccessKeyRecord, access_key_key, encode_record
+from distribution_manager.core.cluster.records import AccessKeyRecord, Grant, access_key_key, encode_record
 from distribution_manager.core.cluster.transactions import ABSENT, Compare, Put, Remove, Transaction
 from distribution_manager.driver import ManagerDriver
 from shadowq.admin import routes
-from shadowq.admin.access import CreatedKey, KeyList, KeyQuery, KeyRow
+from shadowq.admin.access import CreatedKey, GrantRow, KeyList, KeyQuery, KeyRow
 from shadowq.admin.route import Empty
 from shadowq.now import utc_text
+from shadowq.protocol import versions
 from shadowq.protocol.answers import decode_json
 from shadowq.protocol.errors import ProtocolError
 
@@ -66,6 +67,8 @@ class AccessKeysApi:
             raise RefusalError(400, f"an access key has at most {KEY_BYTES_MAX} bytes with its grants: use wildcards")
         record = decode_json(call.body, AccessKeyRecord)
         check_record(record)
+        if self.driver.cluster.version < versions.TOPICS and any(one.topics is not None for one in record.grants):
+            raise RefusalError(409, "grants cannot name topics yet: run shadowq upgrade --finish first")
         name, secret = record.access_key_id, record.secret
         if self.cipher is not None:
             sealed = self.cipher.seal(name, secret, self.driver.cluster.version)
@@ -110,10 +113,15 @@ def shown(record: AccessKeyRecord) -> KeyRow:
         "access_key_id": record.access_key_id,
         "user": record.user,
         "account": record.account,
-        "grants": [{"actions": grant.actions, "queues": grant.queues} for grant in record.grants],
+        "grants": list(map(_shown_grant, record.grants)),
         "requests_per_second": record.requests_per_second,
         "bytes_per_second": record.bytes_per_second,
         "connections_max": record.connections_max,
         "created": utc_text(record.created_ms),
         "encrypted": bool(record.sealed),
     }
+
+
+def _shown_grant(grant: Grant) -> GrantRow:
+    row: GrantRow = {"actions": grant.actions, "queues": grant.queues}
+    return row if grant.topics is None else {**row, "topics": grant.topics}

@@ -13,10 +13,11 @@ class KeyQuery(TypedDict):
 
 
 class GrantRow(TypedDict):
-    """``*`` and ``?`` are wildcards."""
+    """``*`` and ``?`` are wildcards. Without ``topics``, only the action ``*`` on the queues ``*`` covers topics."""
 
     actions: Sequence[str]
     queues: Sequence[str]
+    topics: NotRequired[Sequence[str]]
 
 
 class KeyFields(TypedDict, total=False):

@@ -14,6 +14,7 @@ from typing import Any
 
 from shadowq.admin.access import GrantRow, KeyRow, NewKey
 from shadowq.client.admin import ClusterError
+from shadowq.protocol.errors import ConfigError
 from shadowq.text.terminal import FAILED, fail, notify
 from shadowq_tools.cli.arguments import add_local_command, print_result
 from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
@@ -37,6 +38,13 @@ def add_commands(commands: Any) -> None:
         type=_grant,
         metavar="ACTIONS:QUEUES",
         help="e.g. 'SendMessage,GetQueue*:orders-*'; may be repeated (default: everything, '*:*'; '' for nothing)",
+    )
+    create.add_argument(
+        "--topics",
+        action="append",
+        type=_topic_grant,
+        metavar="ACTIONS:TOPICS",
+        help="e.g. 'Publish:orders-*'; may be repeated ('' for none). The key then has only the queues of --allow",
     )
     create.add_argument("--account", default="", metavar="X", help="12-digit account id (default: the managers' own)")
     create.add_argument(
@@ -74,18 +82,30 @@ def _action(actions: Any, name: str, run: Callable[[argparse.Namespace], int], t
     return parser
 
 
-def _grant(text: str) -> GrantRow | None:
+def _grant(text: str, kind: str = "queues") -> GrantRow | None:
     if not text:
         return None
     actions, colon, queues = text.partition(":")
     if not colon:
-        raise argparse.ArgumentTypeError(f"{text!r} is not ACTIONS:QUEUES")
+        raise argparse.ArgumentTypeError(f"{text!r} is not ACTIONS:{kind.upper()}")
     from distribution_manager.access.key_cache import is_queue_pattern  # noqa: PLC0415 - slow, and only needed here
 
     patterns = [pattern.strip() for pattern in queues.split(",")]
     if not all(map(is_queue_pattern, patterns)):
-        raise argparse.ArgumentTypeError(f"{queues!r}: write names of queues, with * or ?, and no ARNs or URLs")
+        raise argparse.ArgumentTypeError(f"{queues!r}: write names of {kind}, with * or ?, and no ARNs or URLs")
     return {"actions": [action.strip() for action in actions.split(",")], "queues": patterns}
+
+
+def _topic_grant(text: str) -> GrantRow | None:
+    from distribution_manager.access.iam_wildcards import matcher  # noqa: PLC0415 - as above
+    from distribution_manager.access.policy import TOPIC_ACTIONS  # noqa: PLC0415
+
+    if (grant := _grant(text, "topics")) is None:
+        return None
+    for action in grant["actions"]:
+        if not any(map(matcher(action, ignore_case=True), TOPIC_ACTIONS)):
+            raise argparse.ArgumentTypeError(f"{action!r} is none of {', '.join(sorted(TOPIC_ACTIONS))}")
+    return {"actions": grant["actions"], "queues": [], "topics": grant["queues"]}
 
 
 def run_create(options: argparse.Namespace) -> int:
@@ -105,7 +125,17 @@ def run_create(options: argparse.Namespace) -> int:
     }
     if options.allow is not None:
         key["grants"] = [grant for grant in options.allow if grant is not None]
-    if not (keys_in_etcd(options) or admin_client(options)).create_access_key(key)["encrypted"]:
+    in_etcd = keys_in_etcd(options)
+    if options.topics is not None:
+        if in_etcd is not None:
+            raise ConfigError(
+                "--topics needs a manager, which knows the cluster's version: omit the deprecated options"
+            )
+        for grant in key.setdefault("grants", []):
+            if "*" in grant["actions"] and "*" in grant["queues"]:  # It would cover all topics.
+                grant["topics"] = []
+        key["grants"] += filter(None, options.topics)
+    if not (in_etcd or admin_client(options)).create_access_key(key)["encrypted"]:
         notify(
             "WARNING: the secret is stored in etcd UNENCRYPTED: anyone who can read etcd, or a backup of it, can use "
             "this key. Give --key-encryption-file to every manager, and create another key."
@@ -113,8 +143,8 @@ def run_create(options: argparse.Namespace) -> int:
     # with --json in the names of AWS's credential_process, so that an SDK could read it
     value = {"Version": 1, "AccessKeyId": access_key_id, "SecretAccessKey": secret}
     print_result(options, value, f"aws_access_key_id = {access_key_id}\naws_secret_access_key = {secret}")
-    if options.allow is None:
-        notify("this key allows every SQS action on every queue of its account: --allow restricts a new key")
+    if "grants" not in key:
+        notify("this key allows every SQS action and SNS action in its account: --allow and --topics restrict a key")
     notify("this is the only time that the secret is shown")
     return 0
 
@@ -128,8 +158,13 @@ def run_list(options: argparse.Namespace) -> int:
     return FAILED if found["unreadable"] else 0
 
 
+def _grant_text(grant: GrantRow) -> str:
+    topics = f"(topics {','.join(grant['topics']) or 'none'})" if "topics" in grant else ""
+    return f"{','.join(grant['actions'])}:{','.join(grant['queues'])}{topics}"
+
+
 def _line(key: KeyRow) -> str:
-    grants = " ".join(f"{','.join(grant['actions'])}:{','.join(grant['queues'])}" for grant in key["grants"])
+    grants = " ".join(map(_grant_text, key["grants"]))
     account = f" account {key['account']}" if key["account"] else ""
     encrypted = "" if key["encrypted"] else " UNENCRYPTED"
     return f"{key['access_key_id']}  {key['user']:<20} {key['created']}  {grants or 'nothing'}{account}{encrypted}"

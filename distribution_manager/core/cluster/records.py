@@ -326,11 +326,30 @@ class CutRecord(StoredRecord, frozen=True):
     cut: Cut = Cut()
 
 
+_NOT_GIVEN = tuple("*")
+"""Equal to a ``("*",)`` that was given, but never the same object. Only this one is omitted from a stored record."""
+
+
 class Grant(StoredRecord, frozen=True):
-    """Allows ``actions`` on queues whose names match ``queues``. ``*`` and ``?`` are wildcards, as in IAM."""
+    """Allows ``actions`` on the queues and topics whose names match. ``*`` and ``?`` are wildcards, as in IAM.
+
+    With ``topics``, the default of ``queues`` is none. That is stored, for release 0.4 ignores ``topics``.
+    """
 
     actions: tuple[str, ...] = ("*",)
-    queues: tuple[str, ...] = ("*",)
+    queues: tuple[str, ...] = _NOT_GIVEN
+    topics: tuple[str, ...] | None = None
+
+    def __post_init__(self) -> None:
+        if self.topics is not None and self.queues is _NOT_GIVEN:
+            msgspec.structs.force_setattr(self, "queues", ())
+
+    @property
+    def covered_topics(self) -> tuple[str, ...]:
+        """Without ``topics``, only full access covers them: it covers a new queue that has copies, too."""
+        if self.topics is None:
+            return ("*",) if "*" in self.actions and "*" in self.queues else ()
+        return self.topics
 
 
 class AccessKeyRecord(StoredRecord, frozen=True):

@@ -8,7 +8,9 @@ import { Badge, Card, Field, Heading, Icon, Problem } from "../parts/elements.js
 import { Table } from "../parts/table.js";
 import { Plus, html } from "../vendor/libraries.js";
 
-const grantsText = ({ grants }) => grants.map(({ actions, queues }) => `${actions}:${queues}`).join(" ") || "nothing";
+const grantText = ({ actions, queues, topics }) =>
+  `${actions}:${queues}${topics ? `(topics ${topics.join() || "none"})` : ""}`;
+const grantsText = ({ grants }) => grants.map(grantText).join(" ") || "nothing";
 const stored = (encrypted) => (encrypted ? "Encrypted" : html`<${Badge} tone="warn">Unencrypted<//>`);
 const CREATED = { title: "Created", value: "created", show: time, kind: "muted" };
 
@@ -52,13 +54,13 @@ export function Keys() {
 }
 
 function NewKey() {
-  async function create({ user, actions, queues }) {
-    const list = (text) => text.split(",").map((part) => part.trim());
+  async function create({ user, actions, queues, topics }) {
+    const list = (text) => (text ? text.split(",").map((part) => part.trim()) : []);
     const key = {
       access_key_id: `SQKA${randomHex(8).toUpperCase()}`,
       secret: randomHex(20),
       user,
-      grants: [{ actions: list(actions), queues: list(queues) }],
+      grants: [{ actions: list(actions), queues: list(queues), topics: topics ? list(topics) : undefined }],
       created_ms: Date.now(),
     };
     const { encrypted } = await post("keys", {}, key);
@@ -75,6 +77,7 @@ function NewKey() {
     <${FormDialog} title="Create an access key" verb="Create" act=${create}>
       <${Field} label="User" name="user" required />
       <${Field} label="Actions" name="actions" required defaultValue="*" hint="Such as SendMessage, GetQueue*" />
-      <${Field} label="Queues" name="queues" required defaultValue="*" hint="Such as orders-*" />
+      <${Field} label="Queues" name="queues" defaultValue="*" hint="Such as orders-*. Empty: none" />
+      <${Field} label="Topics" name="topics" hint="Such as events-*. Empty: none, or all if the others are both *" />
     <//>`;
 }
