@@ -25,6 +25,7 @@ from distribution_manager.access.policy import (
     Decision,
     KeptPolicies,
     Policy,
+    check_topic_policy,
     read_policy,
 )
 from distribution_manager.access.policy_conditions import Context, PolicyError, ValueTooLongError
@@ -34,7 +35,6 @@ from shadowq.protocol.errors import RejectedError
 from shadowq.protocol.topics import TOPIC_PREFIX, is_topic
 from shadowq.protocol.versions import WIDER_POLICIES
 from shadowq.text.quoting import excerpt
-from shadowq.text.text_files import TextFileError, parse_json
 
 REPAIRS = frozenset(
     {"DeleteQueue", "GetQueueAttributes", "RemovePermission", "SetQueueAttributes"}
@@ -173,15 +173,11 @@ class AccessControl:
     def check_enforceable(self, queue_name: str, policy: str, stored: str, cluster_version: int) -> None:
         """For a policy that is to replace ``stored``, or "". What is stored already may stay. Raises PolicyError.
 
-        A topic's policy needs no other check. Its syntax is checked also where nothing is enforced.
+        The syntax of a topic's policy is checked also where nothing is enforced.
         """
         service = SNS if is_topic(queue_name) else SQS
         if service is SNS and policy != stored:
-            read_policy(policy, SNS)
-            try:
-                parse_json(policy, "The policy")  # Of a field that comes twice, the first would be dropped.
-            except TextFileError as error:
-                raise PolicyError(str(error)) from None
+            check_topic_policy(policy)
         if not self.enforced or policy == stored:
             return
         arn, before, known = self._arn(queue_name), Policy(()), set()

@@ -21,6 +21,7 @@ from distribution_manager.access.policy_conditions import Condition, Context, Po
 from distribution_manager.access.principal_arns import read_arn
 from shadowq.protocol.versions import WIDER_ATTRIBUTES, WIDER_POLICIES
 from shadowq.text.json_bounds import check_json_bounds
+from shadowq.text.text_files import TextFileError, parse_json
 
 KEPT_CHARACTERS_MAX = 256 * 1024
 """Of the texts of all policies that are kept as they were read. Beyond that, all are read again."""
@@ -202,6 +203,15 @@ def read_policy(text: str, service: Service = SQS) -> Policy:
     statements = listed if isinstance(listed, list) else [listed]
     variables = version == VERSION_WITH_VARIABLES
     return Policy(tuple(_statement(statement, variables, service) for statement in statements))
+
+
+def check_topic_policy(text: str) -> None:
+    """Checks the syntax of a policy that is to be set. Raises PolicyError."""
+    read_policy(text, SNS)
+    try:
+        parse_json(text, "The policy")  # Of a field that comes twice, the first would be dropped.
+    except TextFileError as error:
+        raise PolicyError(str(error)) from None
 
 
 def _statement(element: Any, variables: bool, service: Service) -> _Statement:
