@@ -49,7 +49,8 @@ class QueueSettingsApi(Handlers):
 
     @handles(routes.REMOVE_POLICY, {NoSuchQueueError: (404, "there is no queue {.args[0]!r}")})
     async def _remove_policy(self, call: Call[QueueQuery]) -> Empty:
-        queue = await self._queues.find_queue(call.query["queue"])
+        name = call.query["queue"]
+        queue = await self._queues.find_queue(name) or await self._queues.find_topic(name)
         if queue is None:
             raise NoSuchQueueError(excerpt(call.query["queue"]))
         await self._queues.change_queue(queue, INTERNAL, {"Policy": ""})

@@ -33,7 +33,8 @@ class Subscriptions:
         self._service = topics.service
 
     async def subscribe(self, call: Call, request: Request) -> Result:
-        call.conditions = {**call.conditions, "sns:endpoint": request.endpoint}
+        endpoint = call.queues.access.queue_arn(request.endpoint.rpartition(":")[2])  # Its region does not count.
+        call.conditions = {**call.conditions, "sns:endpoint": endpoint}
         topic = await self._topics.open(call, request.topic_arn)
         if request.protocol in _OTHER_PROTOCOLS:
             raise unsupported("Protocol", f"{request.protocol}. Only this cluster's queues can subscribe, with sqs")
