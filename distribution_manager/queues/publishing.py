@@ -8,13 +8,13 @@ Invariant: the recipients are those of a record that is no older than the one in
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from msgspec.structs import astuple
+from msgspec.structs import astuple, replace
 
 from distribution_manager.core.cluster.records import QueueMetadata
-from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
+from distribution_manager.core.queue_config.topic_attributes import Consent, Subscription, subscriptions_of
 from distribution_manager.queues.errors import NoSuchQueueError, QueueUnavailableError
 from distribution_manager.queues.filter_policies import Candidate, FilterPolicy, read_filter_policy
 from distribution_manager.queues.message_calls import SendOutcomes, charge
@@ -32,9 +32,9 @@ Publication = tuple[Content, str]
 
 
 class _Route(NamedTuple):
+    subscription: Subscription
     recipient: Recipient
     filter_policy: FilterPolicy | None
-    by_policy: bool
 
 
 class _Audience(NamedTuple):
@@ -83,9 +83,9 @@ class Publisher:
             self._audiences = {key: one for key, one in self._audiences.items() if key in self._directory.queues}
         routes = [
             _Route(
+                one,
                 Recipient(one.queue, "" if one.raw else one.id, one.fallback),
                 read_filter_policy(one.filter_policy, one.scope) if one.filter_policy else None,
-                one.by_policy,
             )
             for one in subscriptions_of(topic.attributes)
         ]
@@ -94,7 +94,7 @@ class Publisher:
 
     def _address(self, audience: _Audience, messages: Sequence[Publication]) -> list[Published]:
         name = audience.topic.name
-        routes = [route for route in audience.routes if self._is_open(name, route)]
+        routes = list(self._open_routes(name, audience.routes)) if self._queues.access.enforced else audience.routes
         arn, addressed = self._queues.access.topic_arn(name), []
         for content, subject in messages:
             candidate = Candidate(content.body, unpack_attributes(content.attributes))
@@ -103,8 +103,24 @@ class Publisher:
             addressed.append(Published(*astuple(content), recipients=recipients, heading=Heading(arn, subject)))
         return addressed
 
-    def _is_open(self, topic_name: str, route: _Route) -> bool:
-        """A queue that this manager has not heard of may be new. If it is gone, the topic's owner finds that out."""
-        access, directory = self._queues.access, self._directory
-        queue = directory.queues.get(directory.queue_ids.get(route.recipient.queue, "")) if access.enforced else None
-        return queue is None or access.lets_in(topic_name, queue, by_policy=route.by_policy)
+    def _open_routes(self, topic_name: str, routes: list[_Route]) -> Iterator[_Route]:
+        for route in routes:
+            one = route.subscription
+            if is_shut_out(self._queues, topic_name, one.queue, one.consent):
+                continue
+            if one.fallback and is_shut_out(self._queues, topic_name, one.fallback, one.fallback_consent):
+                yield route._replace(recipient=replace(route.recipient, fallback=""))
+            else:
+                yield route
+
+
+def is_shut_out(queues: QueueService, topic_name: str, name: str, consent: Consent) -> bool:
+    """Whether the queue's policy has stopped the topic's messages since its consent.
+
+    This manager's record of the queue may be older than that, or missing. If the queue is gone, the owner finds out.
+    """
+    directory = queues.driver.directory
+    queue = directory.queues.get(directory.queue_ids.get(name, ""))
+    if queue is None or (queue.queue_id == consent.queue_id and queue.version < consent.version):
+        return False
+    return not queues.access.lets_in(topic_name, queue, by_policy=consent.by_policy)

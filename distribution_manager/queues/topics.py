@@ -21,6 +21,7 @@ from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.queue_config.queue_attributes import PLACEMENT_TAGS
 from distribution_manager.core.queue_config.topic_attributes import (
     SUBSCRIPTION_PREFIX,
+    Consent,
     Subscription,
     decode_subscription,
     subscriptions_of,
@@ -159,14 +160,16 @@ class TopicService:
         """
         bits = self._queues.driver.random_bits() << 64 | self._queues.driver.random_bits()
         wanted = Subscription(str(UUID(int=bits, version=4)), queue, endpoint, principal=asker[0].arn, **given)
-        wanted = replace(wanted, by_policy=await self._check_queues(topic, wanted, asker))
+        wanted = replace(wanted, consent=await self._consent(topic, queue, "Endpoint", asker))
+        wanted = replace(wanted, **await self._fallback_consent(topic, given, asker))
 
         def add(attributes: Attributes) -> Subscription:
             if (text := attributes.get(SUBSCRIPTION_PREFIX + queue)) is not None:
                 found = decode_subscription(text)
                 if replace(found, **given).meaning != found.meaning:
                     raise SubscriptionDiffersError(queue)
-                return found
+                gains_right = found.consent.by_policy and not wanted.consent.by_policy
+                return _put(attributes, replace(found, consent=wanted.consent)) if gains_right else found
             if sum(name.startswith(SUBSCRIPTION_PREFIX) for name in attributes) >= SUBSCRIPTIONS_MAX:
                 raise TooManySubscriptionsError(f"A topic has at most {SUBSCRIPTIONS_MAX} subscriptions.")
             return _put(attributes, wanted)
@@ -176,10 +179,15 @@ class TopicService:
     async def change_subscription(
         self, topic: QueueMetadata, subscription_id: str, given: Mapping[str, Any], asker: Asker
     ) -> None:
-        """It needs the right to write to the queue, like ``subscribe``: a filter decides what is written there."""
-        known = subscription_in((await self.latest(topic)).attributes, subscription_id)
-        await self._check_queues(topic, replace(known, **given), asker)
-        await self._edit(topic, lambda held: _put(held, replace(subscription_in(held, subscription_id), **given)))
+        """A filter decides what is written to the queue, and a fallback who reads it. So each needs that right."""
+        topic, access = await self.latest(topic), self._queues.access
+        queue = subscription_in(topic.attributes, subscription_id).queue
+        access.check_subscriber(asker[0], topic.name, queue, await self._queues.find_queue(queue), asker[1])
+        if given.get("fallback"):
+            conditions = {**asker[1], "sns:endpoint": access.queue_arn(queue)}
+            access.check(asker[0], "Subscribe", topic.name, topic, conditions)
+        fields = {**given, **await self._fallback_consent(topic, given, asker)}
+        await self._edit(topic, lambda held: _put(held, replace(subscription_in(held, subscription_id), **fields)))
 
     async def unsubscribe(self, topic: QueueMetadata, subscription_id: str) -> None:
         """It may be gone already. What was published before still reaches the queue."""
@@ -190,18 +198,22 @@ class TopicService:
 
         await self._edit(topic, remove)
 
-    async def _check_queues(self, topic: QueueMetadata, subscription: Subscription, asker: Asker) -> bool:
-        """Returns ``Subscription.by_policy``."""
-        by_policy = []
-        for name, parameter in (subscription.queue, "Endpoint"), (subscription.fallback, "RedrivePolicy"):
-            if name or parameter == "Endpoint":
-                queue = await self._queues.find_queue(name)
-                by_policy.append(self._queues.access.check_subscriber(asker[0], topic.name, name, queue, asker[1]))
-                if queue is None:
-                    raise InvalidAttributeError(parameter, f"This cluster has no queue {excerpt(name)}.")
-                if queue.fifo and not topic.fifo:
-                    raise InvalidAttributeError(parameter, "Only a FIFO topic can send to a FIFO queue.")
-        return by_policy[0]
+    async def _consent(self, topic: QueueMetadata, name: str, parameter: str, asker: Asker) -> Consent:
+        """Raises AccessDeniedError, InvalidAttributeError."""
+        queue = await self._queues.find_queue(name)
+        if queue is not None and self._queues.access.enforced:  # another manager may just have changed its policy
+            queue = await self._queues.read_queue(name)
+        by_policy = self._queues.access.check_subscriber(asker[0], topic.name, name, queue, asker[1])
+        if queue is None:
+            raise InvalidAttributeError(parameter, f"This cluster has no queue {excerpt(name)}.")
+        if queue.fifo and not topic.fifo:
+            raise InvalidAttributeError(parameter, "Only a FIFO topic can send to a FIFO queue.")
+        return Consent(by_policy, queue.queue_id, queue.version)
+
+    async def _fallback_consent(self, topic: QueueMetadata, given: Mapping[str, Any], asker: Asker) -> dict[str, Any]:
+        """The field, if the call names a fallback."""
+        name = given.get("fallback")
+        return {"fallback_consent": await self._consent(topic, name, "RedrivePolicy", asker)} if name else {}
 
     # --- changes of the record -------------------------------------------------------------------------------------
 

@@ -85,6 +85,23 @@ def test_a_queues_policy_gives_and_ends_its_consent(cluster: LocalCluster, admin
     assert sorted(bodies(queue.wait_for(2))) == ["first", "last"]
 
 
+def test_a_dead_letter_queue_is_no_way_around_a_right(cluster: LocalCluster, admin: User) -> None:
+    topic, gone, dead = admin.sns.create_topic(Name="secret")["TopicArn"], Queue(admin.sqs), Queue(admin.sqs)
+    assert admin.subscribe(topic, gone) == ""
+    (subscription,) = admin.sns.list_subscriptions_by_topic(TopicArn=topic)["Subscriptions"]
+    change = {"SubscriptionArn": subscription["SubscriptionArn"], "AttributeName": "RedrivePolicy"}
+    change["AttributeValue"] = json.dumps({"deadLetterTargetArn": dead.get("QueueArn")})
+    tuner = User(cluster, "tuner", "--topics=SetSubscriptionAttributes:secret", "--allow=*:*")
+    assert code_of(tuner.sns.set_subscription_attributes, **change) == DENIED
+    admin.sqs.delete_queue(QueueUrl=gone.url)
+    admin.sns.set_subscription_attributes(**change)
+    closed = policy("Deny", {"Service": "sns.amazonaws.com"}, "sqs:*")
+    for text, given in ("first", ""), ("skipped", closed), ("last", ""):
+        dead.set(Policy=given)
+        assert admin.publish(topic, text) == ""
+    assert sorted(bodies(dead.wait_for(2))) == ["first", "last"]
+
+
 def test_a_topics_policy_is_enforced(cluster: LocalCluster, admin: User) -> None:
     guest, topic = User(cluster, "guest", "--allow="), admin.sns.create_topic(Name="guarded")["TopicArn"]
 

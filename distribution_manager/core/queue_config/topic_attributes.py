@@ -14,12 +14,22 @@ import msgspec
 SUBSCRIPTION_PREFIX = "Subscription."
 
 
+class Consent(msgspec.Struct, frozen=True, array_like=True):
+    """Why a topic may write to a queue. The other fields name the queue's record that has allowed it.
+
+    ``by_policy``: the subscriber may not write to the queue itself, so it lasts only while the queue's policy agrees.
+    """
+
+    by_policy: bool = False
+    queue_id: str = ""
+    version: int = 0
+
+
 class Subscription(msgspec.Struct, frozen=True, omit_defaults=True):
     """``id``: a UUID, the end of its ARN. ``endpoint``: the queue's ARN, as given. ``principal``: its maker's ARN.
 
     ``filter_policy``: JSON, or "". ``scope``: SNS's FilterPolicyScope, or "" if none was given.
     ``redrive_policy``: as given; ``fallback`` is the name of the queue in it.
-    ``by_policy``: its maker may not write to the queue. It lives on the consent of the queue's policy.
     """
 
     id: str
@@ -31,7 +41,8 @@ class Subscription(msgspec.Struct, frozen=True, omit_defaults=True):
     redrive_policy: str = ""
     fallback: str = ""
     principal: str = ""
-    by_policy: bool = False
+    consent: Consent = Consent()
+    fallback_consent: Consent = Consent()
 
     @property
     def meaning(self) -> tuple[object, ...]:

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from distribution_manager.access.principals import Principal
-from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
+from distribution_manager.core.queue_config.topic_attributes import Consent, subscriptions_of
 from distribution_manager.queues import topics as module
 from distribution_manager.queues.errors import (
     CopiesWaitError,
@@ -16,6 +16,7 @@ from distribution_manager.queues.errors import (
     SubscriptionDiffersError,
     TooManySubscriptionsError,
 )
+from distribution_manager.queues.publishing import is_shut_out
 from distribution_manager.queues.retry_headers import NO_INVOCATION
 from distribution_manager.queues.topics import TopicService
 from shadowq.protocol.commands import Content, Upgrade
@@ -115,3 +116,13 @@ async def test_a_topic_is_no_queue(site: Site) -> None:
         await queues.open_queue("topic:t", "ReceiveMessage", *ASKER)
     with pytest.raises(InvalidQueueNameError):
         await queues.create_queue("topic:u", {}, {})
+
+
+async def test_a_manager_that_has_not_heard_of_a_queues_consent_obeys_it(site: Site) -> None:
+    queues = site.manager.queues
+    queue = await queues.create_queue("a", {}, {})
+    queues.access.enforced = True
+    given_then, given_later = (Consent(True, queue.queue_id, queue.version + more) for more in (0, 1))
+    assert is_shut_out(queues, "topic:t", "a", given_then), "the policy that gave it is gone"
+    assert not is_shut_out(queues, "topic:t", "a", given_later)
+    assert is_shut_out(queues, "topic:t", "a", Consent(True, "a former queue", queue.version + 1))
