@@ -19,11 +19,9 @@ from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
 
 T = TypeVar("T")
 
-SESSION_TTL_MS = 5_000
-
 
 class MemoryCoordination:
-    """Implements interface.Coordination. Its lease ends only if a test calls ``cluster.expire`` or ``cluster.tick``."""
+    """Implements interface.Coordination. Until it is closed, only a test ends its lease."""
 
     def __init__(self, cluster: MemoryCluster | None = None) -> None:
         self.cluster = cluster or MemoryCluster()
@@ -100,7 +98,7 @@ class MemoryCoordination:
         if self.session is not None and not self.cluster.has_lease(self.session):
             self.session = None
         if self.session is None and self.cluster.available and not self._closed:
-            self.session = self.cluster.grant(SESSION_TTL_MS, 0)
+            self.session = self.cluster.grant()
             self.healthy = True
             self.counters.sessions += 1
             for callback in self._callbacks:

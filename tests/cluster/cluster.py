@@ -10,7 +10,6 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
-from distribution_manager.coordination.memory_etcd import MemoryCluster
 from distribution_manager.core.cluster.records import (
     CLUSTER_VERSION_KEY,
     ClusterVersion,
@@ -37,6 +36,7 @@ from shadowq.protocol.versions import NEWEST, OLDEST
 from tests.cluster.connection import FIN, Connection
 from tests.cluster.environment import Action
 from tests.cluster.etcd_client import Answer, EtcdClient
+from tests.cluster.faulty_etcd import FaultyEtcd
 from tests.cluster.loop import MS, Loop
 from tests.cluster.manager import Manager
 from tests.cluster.node import Node
@@ -150,7 +150,7 @@ class Cluster:
         ``version``: at which the cluster works.
         """
         self.loop = Loop()
-        self.etcd = MemoryCluster()
+        self.etcd = FaultyEtcd()
         self.delays = delays or {}
         self.promotion = promotion
         self.heal_after_ms = heal_after_ms

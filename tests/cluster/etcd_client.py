@@ -1,6 +1,6 @@
 """A manager's way to etcd's twin: transactions, and the watch.
 
-Model: what etcd does is the MemoryCluster's business. Subclasses decide how requests and answers travel, and
+Model: what etcd does is the FaultyEtcd's business. Subclasses decide how requests and answers travel, and
 which of them are lost.
 """
 
@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from distribution_manager.coordination.memory_etcd import MemoryCluster, MemoryWatch
 from distribution_manager.core.cluster.transactions import Outcome, Transaction
 from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
+from tests.cluster.faulty_etcd import FaultyEtcd, InterruptibleWatch
 from tests.cluster.loop import MS
 
 WATCH_RETRY_US = 300 * MS
@@ -22,11 +22,11 @@ Answer = Callable[[Outcome | None], None]
 class EtcdClient:
     """For one life of a manager."""
 
-    def __init__(self, manager: Any, cluster: MemoryCluster) -> None:
+    def __init__(self, manager: Any, cluster: FaultyEtcd) -> None:
         self.manager = manager
         self.cluster = cluster
         self.lease: int | None = None
-        self.watch = MemoryWatch(cluster)
+        self.watch = InterruptibleWatch(cluster)
         self._looking = False
         cluster.listeners.append(self._look)
         self._look()

@@ -12,13 +12,13 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from distribution_manager.coordination.memory_etcd import Backup
 from distribution_manager.core.routing.request import Request
 from shadowq.protocol.commands import Command, Result, Summary
 from shadowq.protocol.node_messages import Hello, ToManager, ToNode
 from shadowq.protocol.versions import OLDEST
 from tests.cluster.cluster import SHARD, Cluster, ClusterManager
 from tests.cluster.environment import Action
+from tests.cluster.faulty_etcd import Backup
 from tests.cluster.node import Node
 from tests.scenarios.words import Words
 

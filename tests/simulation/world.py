@@ -12,7 +12,6 @@ from functools import partial
 
 import msgspec
 
-from distribution_manager.coordination.memory_etcd import MemoryCluster
 from distribution_manager.core.cluster.records import (
     CLUSTER_VERSION_KEY,
     ClusterVersion,
@@ -25,6 +24,7 @@ from distribution_manager.core.cluster.records import (
 )
 from distribution_manager.core.cluster.transactions import KeyValue, Put, Transaction
 from shadowq.protocol.versions import OLDEST
+from tests.cluster.faulty_etcd import FaultyEtcd
 from tests.cluster.loop import MS, SECOND
 from tests.cluster.process import Process
 from tests.simulation.asynchronous.losses import AllowedLosses
@@ -64,7 +64,7 @@ DRAIN_US = 75 * SECOND
 LEASE_TICK_US = 500 * MS
 
 
-class SimulatedEtcd(MemoryCluster):
+class SimulatedEtcd(FaultyEtcd):
     def __init__(self) -> None:
         super().__init__()
         self.slips: dict[str, KeyValue] = {}

@@ -1,6 +1,6 @@
 """etcd as one member in each region, with a leader.
 
-Model: the keys stay in one MemoryCluster, which is available while a leader is linked with a majority. A leader that
+Model: the keys stay in one FaultyEtcd, which is available while a leader is linked with a majority. A leader that
 has lost its majority commits nothing. Unless it regains it, an election replaces it, which gives every lease its full
 time again. Members vote beforehand (Raft's pre-vote), so one that only lacks its link to the leader deposes nobody.
 """

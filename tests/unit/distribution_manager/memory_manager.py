@@ -10,7 +10,6 @@ from distribution_manager.access.access_control import AccessControl
 from distribution_manager.admin.handlers import AdminContext
 from distribution_manager.admin.replica_inspector import Inspector
 from distribution_manager.coordination.memory_coordination import MemoryCoordination
-from distribution_manager.coordination.memory_etcd import MemoryCluster, MemoryWatch
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import NodeRecord, QueueMetadata, encode_record, node_key
 from distribution_manager.core.cluster.transactions import Put, Snapshot, Transaction
@@ -41,6 +40,7 @@ from shadowq.protocol.commands import (
     Settle,
     ShardKey,
 )
+from tests.cluster.faulty_etcd import FaultyEtcd, InterruptibleWatch
 
 LIFE = 0x123456789ABCDEF
 REGIONS = ("a", "b", "c", "d")
@@ -51,7 +51,7 @@ class MemoryManager(ManagerDriver):
 
     def __init__(self, access: AccessControl | None = None) -> None:
         self.now_ms = 1_700_000_000_000
-        self.etcd = MemoryCluster()
+        self.etcd = FaultyEtcd()
         self.coordination = MemoryCoordination(self.etcd)
         super().__init__(CoreConfig("m", LIFE, "a"), "c", self.coordination, WebSocketLinks(LinkSettings(), Resolver()))
         self.queues = QueueService(
@@ -66,7 +66,7 @@ class MemoryManager(ManagerDriver):
         """If set, every command is refused for this reason."""
         self._random = itertools.count(1)
         self._counters = itertools.count(1)
-        self.watch = MemoryWatch(self.etcd)
+        self.watch = InterruptibleWatch(self.etcd)
         nodes = [NodeRecord(node=name, region=name, address="127.0.0.1:1", incarnation="1") for name in REGIONS]
         self.etcd.transact(Transaction([], [Put(node_key(node.node), encode_record(node)) for node in nodes]))
         self.etcd.listeners.append(self._follow_etcd)

@@ -6,9 +6,9 @@ import pytest
 
 from distribution_manager.coordination.interface import CoordinationUnavailable
 from distribution_manager.coordination.memory_coordination import MemoryCoordination
-from distribution_manager.coordination.memory_etcd import MemoryCluster, MemoryWatch
 from distribution_manager.core.cluster.transactions import Change, Put, Remove, Snapshot, Transaction
 from shadowq.protocol.errors import OutcomeUnknownError
+from tests.cluster.faulty_etcd import FaultyEtcd, InterruptibleWatch
 
 LEASED = Transaction([], [Put("leased", b"", leased=True)])
 
@@ -18,7 +18,7 @@ def put(key: str, value: bytes = b"") -> Transaction:
 
 
 def test_a_lease_expires_by_the_callers_clock() -> None:
-    cluster = MemoryCluster()
+    cluster = FaultyEtcd()
     lease = cluster.grant(5_000, now_ms=1_000)
     cluster.transact(LEASED, lease)
     cluster.tick(5_999)
@@ -33,7 +33,7 @@ def test_a_lease_expires_by_the_callers_clock() -> None:
 
 
 def test_a_lease_may_expire_late_or_early() -> None:
-    cluster = MemoryCluster()
+    cluster = FaultyEtcd()
     lease = cluster.grant(1_000, now_ms=0)
     cluster.expiry_delay_ms = 500
     cluster.tick(1_499)
@@ -43,7 +43,7 @@ def test_a_lease_may_expire_late_or_early() -> None:
 
 
 def test_leases_get_their_full_time_again_after_an_outage() -> None:
-    cluster = MemoryCluster()
+    cluster = FaultyEtcd()
     lease = cluster.grant(1_000, now_ms=0)
     cluster.set_available(False)
     cluster.tick(9_000)
@@ -55,7 +55,7 @@ def test_leases_get_their_full_time_again_after_an_outage() -> None:
 
 
 def test_a_key_belongs_to_its_latest_lease() -> None:
-    cluster = MemoryCluster()
+    cluster = FaultyEtcd()
     old, new = cluster.grant(1_000, 0), cluster.grant(1_000, 0)
     cluster.transact(LEASED, old)
     cluster.transact(LEASED, new)
@@ -66,7 +66,7 @@ def test_a_key_belongs_to_its_latest_lease() -> None:
 
 
 def test_an_unavailable_store_executes_nothing() -> None:
-    cluster = MemoryCluster()
+    cluster = FaultyEtcd()
     cluster.set_available(False)
     with pytest.raises(CoordinationUnavailable):
         cluster.transact(put("a"))
@@ -75,7 +75,7 @@ def test_an_unavailable_store_executes_nothing() -> None:
 
 
 def test_lost_requests_and_replies_look_the_same() -> None:
-    cluster = MemoryCluster()
+    cluster = FaultyEtcd()
     cluster.requests_to_lose = 1
     with pytest.raises(OutcomeUnknownError):
         cluster.transact(put("a"))
@@ -87,8 +87,8 @@ def test_lost_requests_and_replies_look_the_same() -> None:
 
 
 def test_an_interrupted_watch_continues_unless_its_changes_are_compacted() -> None:
-    cluster = MemoryCluster()
-    watch = MemoryWatch(cluster)
+    cluster = FaultyEtcd()
+    watch = InterruptibleWatch(cluster)
     assert watch.step() == Snapshot(1, [])
     watch.interrupted = True
     cluster.transact(put("a"))
@@ -109,11 +109,11 @@ def test_an_interrupted_watch_continues_unless_its_changes_are_compacted() -> No
 
 
 def test_a_restored_backup_gives_watches_a_snapshot_even_at_the_same_revision() -> None:
-    cluster = MemoryCluster()
+    cluster = FaultyEtcd()
     lease = cluster.grant(1_000, 0)
     cluster.transact(LEASED, lease)
     backup = cluster.backup()
-    watch = MemoryWatch(cluster)
+    watch = InterruptibleWatch(cluster)
     cluster.transact(put("lost"))
     watch.step()
     cluster.restore(backup)
@@ -128,7 +128,7 @@ def test_a_restored_backup_gives_watches_a_snapshot_even_at_the_same_revision() 
 
 
 async def test_a_lost_session_is_replaced_when_possible() -> None:
-    cluster = MemoryCluster()
+    cluster = FaultyEtcd()
     coordination = MemoryCoordination(cluster)
     sessions: list[int] = []
     coordination.on_session(sessions.append)

@@ -10,7 +10,6 @@ from distribution_manager.access.access_control import AccessControl
 from distribution_manager.access.principals import INTERNAL
 from distribution_manager.admin.monitoring.metrics import Metrics
 from distribution_manager.coordination.memory_coordination import MemoryCoordination
-from distribution_manager.coordination.memory_etcd import MemoryCluster
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import (
     NodeRecord,
@@ -34,6 +33,7 @@ from distribution_manager.queues.errors import QueueUnavailableError
 from distribution_manager.queues.service import QueueService
 from shadowq.net.name_resolution import Resolver
 from shadowq.protocol.commands import Configure, Settings
+from tests.cluster.faulty_etcd import FaultyEtcd
 from tests.unit.distribution_manager.memory_manager import start_memory_manager
 from tests.waiting import until
 
@@ -54,7 +54,7 @@ def held(bench: Bench, key: str) -> bytes:
 
 class Bench:
     def __init__(self) -> None:
-        self.etcd = MemoryCluster()
+        self.etcd = FaultyEtcd()
         self.put(RECORDS)
         self.coordination = MemoryCoordination(self.etcd)
         links = WebSocketLinks(LinkSettings(), Resolver())

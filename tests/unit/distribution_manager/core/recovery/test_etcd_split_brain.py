@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from distribution_manager.admin.monitoring.readiness import STRANGERS_SECONDS, ManagerHealth
-from distribution_manager.coordination.memory_etcd import MemoryCluster
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import OperatorRecord, encode_record, manager_key, operator_key
 from distribution_manager.core.cluster.transactions import Put, Remove, Transaction
@@ -13,6 +12,7 @@ from distribution_manager.core.events import EtcdSplitChanged, RecoveryNoticed
 from shadowq.protocol.node_messages import Ping
 from shadowq.protocol.versions import ETCD_REPORTS, NEWEST
 from tests.cluster.cluster import ClusterEtcd
+from tests.cluster.faulty_etcd import FaultyEtcd
 from tests.cluster.virtual_cluster import World
 from tests.unit.distribution_manager.core.recovery.test_recovery import destroy, send
 
@@ -28,19 +28,19 @@ def started(managers: int = 3, version: int = NEWEST) -> World:
     return world
 
 
-def remove(etcd: MemoryCluster, *prefixes: str) -> None:
+def remove(etcd: FaultyEtcd, *prefixes: str) -> None:
     keys = [item.key for prefix in prefixes for item in etcd.list_prefix(prefix).items]
     etcd.transact(Transaction([], list(map(Remove, keys))))
 
 
-def copy_of(world: World, without: tuple[str, ...] = ("managers/",)) -> MemoryCluster:
-    other = MemoryCluster()
+def copy_of(world: World, without: tuple[str, ...] = ("managers/",)) -> FaultyEtcd:
+    other = FaultyEtcd()
     other.restore(world.etcd.backup())
     remove(other, *without)
     return other
 
 
-def move(world: World, name: str, etcd: MemoryCluster, *, restart: bool = False) -> None:
+def move(world: World, name: str, etcd: FaultyEtcd, *, restart: bool = False) -> None:
     """The manager's lease ends in its former etcd."""
     manager, first = world.managers[name], world.etcd
     former, world.etcd = manager.etcd.cluster, etcd

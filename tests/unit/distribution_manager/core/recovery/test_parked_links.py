@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from distribution_manager.coordination.memory_etcd import MemoryCluster
 from distribution_manager.core.cluster.records import manager_key
 from distribution_manager.core.cluster.transactions import Remove, Transaction
+from tests.cluster.faulty_etcd import FaultyEtcd
 from tests.cluster.virtual_cluster import World
 from tests.unit.distribution_manager.core.recovery.test_recovery import LOST, destroy, recover, send
 
@@ -32,7 +32,7 @@ def test_a_parked_link_is_dropped_when_its_node_falls_silent() -> None:
 
 def test_a_manager_of_a_lost_etcd_sees_that_the_recovered_cluster_runs() -> None:
     world = lose_two_regions()
-    old_etcd = MemoryCluster()
+    old_etcd = FaultyEtcd()
     old_etcd.restore(world.etcd.backup())
     old_etcd.transact(Transaction([], [Remove(manager_key("m3"))]))  # its lease ends there
     recover(world)

@@ -9,7 +9,6 @@ import pytest
 from msgspec.structs import replace
 
 from distribution_manager.admin.disasters.recovery_survey import survey
-from distribution_manager.coordination.memory_etcd import MemoryCluster
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import ShardRecord, Tombstone, encode_record, meta_key, tombstone_key
 from distribution_manager.core.recovery.export_cuts import WHOLE, Cuts, cut_for
@@ -20,6 +19,7 @@ from shadowq.protocol.node_messages import Erase, Inspected
 from shadowq.protocol.recovery import FIRST_STANDING, Recovery, Standing
 from shadowq.protocol.salvage import Cut, HeldShard, Place, Salvage
 from tests.cluster.cluster import QUEUE_ID, SHARD
+from tests.cluster.faulty_etcd import FaultyEtcd
 from tests.cluster.process import EPOCH_MS
 from tests.cluster.virtual_cluster import World
 
@@ -252,7 +252,7 @@ def test_the_export_follows_the_recovery_that_kept_the_least() -> None:
 
 def test_if_both_sides_are_recovered_the_earlier_one_is_exported_whole(world: World) -> None:
     destroy(world, *LOST)
-    old_etcd = MemoryCluster()
+    old_etcd = FaultyEtcd()
     old_etcd.restore(world.etcd.backup())
     recover(world)
     world.ask(send("second"), manager="m3")
@@ -300,7 +300,7 @@ def test_no_shard_begins_outside_its_allowed_regions(world: World) -> None:
 
 def test_an_empty_etcd_is_filled_from_the_log(world: World) -> None:
     destroy(world, *LOST, "c", "m3")
-    world.etcd = MemoryCluster()
+    world.etcd = FaultyEtcd()
     world.start("c")
     world.start("m3")
     world.run(2_000)
@@ -325,7 +325,7 @@ def test_targets_take_an_outbox_number_again_after_a_recovery(world: World) -> N
 @pytest.mark.parametrize("deletes", [False, True])
 def test_lost_regions_that_return_with_their_etcd_serve_and_erase_nothing(world: World, deletes: bool) -> None:
     destroy(world, *LOST)
-    old_etcd = MemoryCluster()
+    old_etcd = FaultyEtcd()
     old_etcd.restore(world.etcd.backup())
     recover(world)
     world.etcd = old_etcd

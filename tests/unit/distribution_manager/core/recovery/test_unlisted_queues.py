@@ -5,7 +5,6 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from distribution_manager.coordination.memory_etcd import Backup
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import (
     CLUSTER_VERSION_KEY,
@@ -25,6 +24,7 @@ from shadowq.protocol.commands import Batch, Configure, Content, Receive, Restor
 from shadowq.protocol.node_messages import Inspected, ListShards
 from shadowq.protocol.versions import NEWEST
 from tests.cluster.cluster import QUEUE_ID, SHARD
+from tests.cluster.faulty_etcd import Backup
 from tests.cluster.virtual_cluster import World
 
 KEYS = (queue_key("q"), meta_key(QUEUE_ID), shard_record_key(SHARD))

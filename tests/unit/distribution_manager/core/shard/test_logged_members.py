@@ -7,7 +7,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from distribution_manager.coordination.memory_etcd import Backup
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.quorum import always_meet
 from distribution_manager.core.cluster.records import (
@@ -23,6 +22,7 @@ from distribution_manager.core.shard.logged_members import as_logged, corrected
 from distribution_manager.core.shard.membership_changes import RecordChange
 from shadowq.protocol.commands import NO_REPLICA_SET, Batch, Content, Note, Receive, Send
 from tests.cluster.cluster import SHARD
+from tests.cluster.faulty_etcd import Backup
 from tests.cluster.virtual_cluster import World
 
 SEND = Send([Content("body")])

@@ -19,6 +19,7 @@ from shadowq.protocol.commands import FIRST_ATTEMPT, UNNUMBERED
 from shadowq.protocol.versions import NEWEST
 from shadowq_dev import cluster
 from shadowq_dev.testing import ShadowQ
+from tests.cluster.faulty_etcd import FaultyEtcd
 
 FIRST, SECOND = {"amz-sdk-request": "attempt=1; max=3"}, {"amz-sdk-request": "attempt=2; max=3"}
 LIBCURL = FIRST | {"user-agent": "aws-sdk-php/3"}
@@ -296,6 +297,12 @@ def test_a_stalled_manager_drops_a_change_whose_client_has_left(server: ShadowQ)
     assert state_of(server) == before
 
 
+@pytest.fixture
+def faulty_etcd(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shadowq_dev.storage.MemoryCluster", FaultyEtcd)
+
+
+@pytest.mark.usefixtures("faulty_etcd")
 def test_a_purge_without_etcd_spares_a_new_queue_of_the_same_name(server: ShadowQ) -> None:
     home = server._server.clusters.default
     etcd, call = home._coordination.cluster, Call(server, "PurgeQueue")
