@@ -26,7 +26,6 @@ from shadow_nodes.core.node import NodeBatch, NodeCore
 from shadow_nodes.core.pending_output import LinkId, Outgoing
 from shadow_nodes.core.replica_catch_up import Pull, SnapshotLoad
 from shadow_nodes.core.store_interface import ShardWrite
-from shadow_nodes.serial_executor import WriterThread
 from shadowq.now import Now, utc_text
 from shadowq.protocol.errors import DamagedError, NoRoomError, ProtocolError
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
@@ -117,7 +116,7 @@ class NodeDriver:
         self._on_fatal = on_fatal
         self._loop = asyncio.get_running_loop()
         self._links: dict[LinkId, LinkWriter] = {}
-        self._writer: WriterThread[Any] = WriterThread()
+        self._writer = ThreadPoolExecutor(1, "writer")
         self._reader = ThreadPoolExecutor(1, "reader")
         self._turn_scheduled = False
         self._write_in_progress: asyncio.Future[Any] | None = None
@@ -279,7 +278,7 @@ class NodeDriver:
     def _begin_write(self, write: Callable[..., Any], *args: object) -> asyncio.Future[Any]:
         """Writes in the writer's thread."""
         self._write_began_s = time.monotonic()
-        self._write_in_progress = self._writer.begin(write, *args)
+        self._write_in_progress = self._loop.run_in_executor(self._writer, write, *args)
         return self._write_in_progress
 
     def _no_room(self, batch: NodeBatch) -> None:
@@ -421,7 +420,7 @@ class NodeDriver:
             writer.abort("this node is stopping")
         self._reader.shutdown(wait=False, cancel_futures=True)  # closing the store interrupts a running read
         await self.write_finished()
-        self._writer.end()
+        self._writer.shutdown(wait=False)
 
 
 def _log_set_back(former: FormerStore) -> None:

@@ -78,7 +78,7 @@ async def test_the_event_loop_does_not_erase_shards(start_node, connect) -> None
     store.threads.clear()
     await manager.send(Erase(SHARD))
     await until(lambda: store.threads)
-    assert store.threads == {"writer"}
+    assert store.threads == {"writer_0"}
 
 
 async def test_nothing_is_acknowledged_before_it_is_written(start_node, connect) -> None:
@@ -121,7 +121,7 @@ async def test_input_during_a_write_is_written_in_one_batch(start_node, connect)
     batch = store.batches[before]
     assert len(store.batches) == before + 1
     assert [len(write.entries) for write in batch] == [2, 1]
-    assert store.threads == {"writer"}
+    assert store.threads == {"writer_0"}
 
 
 async def test_one_frame_carries_the_answers_of_many_shards(start_node, connect) -> None:
@@ -155,7 +155,7 @@ async def test_fast_writes_run_on_the_event_loop(start_node, connect) -> None:
     server.driver.write_scheduler.observe(1.0)
     store.threads.clear()
     await manager.append(1, sends_entry(1))
-    assert store.threads == {"writer"}
+    assert store.threads == {"writer_0"}
 
 
 async def test_a_large_batch_runs_in_the_thread_and_is_not_measured(start_node, connect) -> None:
@@ -166,7 +166,7 @@ async def test_a_large_batch_runs_in_the_thread_and_is_not_measured(start_node, 
     smoothed = server.driver.write_scheduler.smoothed_seconds
     store.threads.clear()
     await manager.append(1, sends_entry(1, body="x" * 300_000))
-    assert store.threads == {"writer"}
+    assert store.threads == {"writer_0"}
     assert server.driver.write_scheduler.smoothed_seconds == smoothed
 
 
@@ -407,7 +407,7 @@ async def test_a_nearly_full_disk_is_reclaimed_while_nothing_is_written(start_no
     assert store.left == 5, "the disk has room, so nothing is written to free more"
     server._meter.measure = lambda shards, reusable_bytes: Load(has_room=False)
     await until(lambda: not store.left)
-    assert "writer" in store.threads
+    assert "writer_0" in store.threads
     assert not server.core.out_of_room
     assert await manager.append(1, sends_entry(1)) == 1
 
@@ -453,7 +453,7 @@ async def test_a_full_disk_during_a_write_in_the_thread(start_node, connect) -> 
     await until(lambda: server.core.out_of_room)
     store.error = None
     assert (await manager.take(Appended)).seq == 1
-    assert store.threads == {"writer"}
+    assert store.threads == {"writer_0"}
 
 
 async def test_a_node_whose_disk_was_set_back_says_so_once(start_node, connect, caplog) -> None:
