@@ -101,14 +101,6 @@ ORIGIN: ContextVar[Origin] = ContextVar("origin", default=NO_ORIGIN)
 
 
 class ManagerDriver:
-    __slots__ = (  # without them, CPython is slow to read more than 30 attributes
-        "__dict__", "__weakref__", "_after_answers", "_alarm", "_alarm_s", "_answers", "_calls", "_clock",
-        "_expected_calls", "_expected_until_ms", "_has_next_round", "_in_turn", "_introduced", "_last_steps", "_loop",
-        "_managers", "_pause", "_polls", "_staged", "_tasks", "_turn_began_ms", "cluster", "coordination",
-        "core", "cpu_scheduler", "directory", "key_prefix", "links", "on_event", "on_fatal", "on_greeted",
-        "on_inspected", "reach", "stopping",
-    )  # fmt: skip
-
     def __init__(
         self,
         config: CoreConfig,

@@ -101,14 +101,6 @@ class Environment:
     ``random_bits``: returns SESSION_BITS random bits.
     """
 
-    __slots__ = (  # without them, CPython is slow to read more than 30 attributes
-        "__dict__", "__weakref__", "_node_clocks", "_nodes_offset_ms", "_unix_known_until_ms", "_unix_offset_ms",
-        "backoff", "commit_notices", "cpu", "cpu_running", "default_shard_bytes_max", "directory", "etcd_report",
-        "idleness", "kept_windows_bytes", "leaving_until_ms", "link_events", "links", "me", "now",
-        "on_commit", "on_dead_letters", "on_traced", "random_bits", "refusals", "region", "reported", "saturations",
-        "sealed", "sequenced_calls", "timers", "transactions_under_way", "version", "work",
-    )  # fmt: skip
-
     def __init__(self, me: ManagerProcess, region: str, directory: Directory, random_bits: Callable[[], int]) -> None:
         self.me = me
         self.region = region

@@ -80,43 +80,6 @@ class CoreConfig(msgspec.Struct, frozen=True):
 
 
 class ManagerCore:
-    __slots__ = (  # without them, CPython is slow to read more than 30 attributes
-        "__dict__",
-        "__weakref__",
-        "_autoscaler",
-        "_changes",
-        "_dispatchers",
-        "_heartbeats",
-        "_latency_report",
-        "_near_shards",
-        "_owner_search",
-        "_read_index",
-        "_rerouting",
-        "_swept_ms",
-        "admission",
-        "cleanup",
-        "config",
-        "cpu_scheduler",
-        "directory",
-        "env",
-        "etcd_loss",
-        "etcd_split",
-        "handoffs",
-        "managers",
-        "nodes",
-        "ownership",
-        "placer",
-        "planner",
-        "reach",
-        "records_restored",
-        "recoveries",
-        "rollback_detector",
-        "router",
-        "topology",
-        "upgrade",
-        "views",
-    )  # fmt: skip
-
     def __init__(self, config: CoreConfig, random_bits: Callable[[], int]) -> None:
         """``random_bits``: returns SESSION_BITS random bits."""
         self.config = config

@@ -83,14 +83,6 @@ def _record(kind: type[StoredRecord]) -> Callable[[str, bytes], Any]:
 
 
 class Directory:
-    __slots__ = (  # without them, CPython is slow to read more than 30 attributes
-        "__dict__", "__weakref__", "_further_shards", "_hints", "_removal_revision", "_revisions", "_tables",
-        "access_keys", "age_ms", "changed", "done_calls", "drains", "latencies", "managers", "move_slots", "names",
-        "nodes", "operators", "queue_ids", "queues", "recoveries", "redrives", "replica_counts", "reservations",
-        "revocations", "shards", "shards_revision", "store_ages", "synchronized", "tombstones", "unreadable",
-        "versions", "watched_revision",
-    )  # fmt: skip
-
     def __init__(self) -> None:  # noqa: PLR0915 (each table has a docstring)
         self.managers: dict[str, ManagerRecord] = {}
         self.nodes: dict[str, NodeRecord] = {}
