@@ -206,15 +206,9 @@ class EtcdCoordination:
 
     async def _repeat(self, deadline_s: float, call: Callable[..., Awaitable[T]], *arguments: object) -> T:
         """Repeats a call for as long as it raises CoordinationUnavailable: then it was not executed."""
-        try:
-            return await call(*arguments)  # most calls succeed at once, and AsyncRetrying would make them 1/6 slower
-        except CoordinationUnavailable as error:
-            left_s = deadline_s - time.monotonic()
-            if left_s <= 0 or not self._worth_repeating(error):
-                raise
         retrying = AsyncRetrying(
             retry=retry_if_exception(self._worth_repeating),
-            stop=stop_before_delay(left_s),
+            stop=stop_before_delay(deadline_s - time.monotonic()),
             wait=wait_random_exponential(multiplier=0.01, max=REPEAT_WAIT_MAX_S),
             reraise=True,
         )

@@ -65,15 +65,6 @@ class EncryptedStore:
     def __getattr__(self, name: str) -> Any:
         return getattr(self.store, name)
 
-    @property
-    def next_write_is_long(self) -> bool:
-        """The driver asks for this or the next in every turn, and ``__getattr__`` is slow."""
-        return self.store.next_write_is_long
-
-    @property
-    def has_space_to_reclaim(self) -> bool:
-        return self.store.has_space_to_reclaim
-
     # --- keys ------------------------------------------------------------------------------------------------------
 
     def load_keys(self, path: Path) -> None:

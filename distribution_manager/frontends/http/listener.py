@@ -29,12 +29,6 @@ ACCEPTS_PER_ROUND_MAX = 128
 PAUSE_AFTER_ERROR_S = 0.1
 
 
-class _Listening(socket.socket):
-    """``accept`` reads these two for each connection, and the base class takes longer to make enums than to accept."""
-
-    family, type = socket.SocketType.family, socket.SocketType.type  # type: ignore[assignment]
-
-
 @dataclass(eq=False, slots=True)
 class NewConnection:
     """Accepted, but not *opened*: it has no transport or protocol yet, and its TLS handshake has not begun."""
@@ -83,7 +77,7 @@ class Listener:
         bound = await self._loop.create_server(
             self._accept, address.host, address.port, reuse_port=shared, start_serving=False
         )
-        self.sockets = [_Listening(fileno=os.dup(one.fileno())) for one in bound.sockets]
+        self.sockets = [socket.socket(fileno=os.dup(one.fileno())) for one in bound.sockets]
         bound.close()
 
     def start(self, backlog: int) -> None:

@@ -12,26 +12,6 @@ HOST_CHARACTERS_MAX = 261
 """The longest name of DNS, and a port. Each URL in a list of queues repeats it."""
 _STATUS_LINES = {status.value: f"HTTP/1.1 {status.value} {status.phrase}\r\n" for status in HTTPStatus}
 _BODILESS_METHOD = "HEAD"
-_USUAL_NAMES = (
-    "accept",
-    "accept-encoding",
-    "amz-sdk-invocation-id",
-    "amz-sdk-request",
-    "authorization",
-    "connection",
-    "content-length",
-    "content-type",
-    "host",
-    "user-agent",
-    "x-amz-content-sha256",
-    "x-amz-date",
-    "x-amz-security-token",
-    "x-amz-target",
-    "x-amz-user-agent",
-    "x-amzn-query-mode",
-)
-_NAMES = {spelling.encode(): name for name in _USUAL_NAMES for spelling in (name, name.title())}
-"""The names that SDKs send with every request, as they spell them: looked up, not decoded."""
 
 
 class Headers(dict[str, str]):
@@ -46,7 +26,7 @@ class Headers(dict[str, str]):
     def of(cls, fields: Iterable[tuple[bytes, bytes]]) -> Headers:
         headers = cls()
         for name, value in fields:
-            key = _NAMES.get(name) or name.decode("latin-1").lower()
+            key = name.decode("latin-1").lower()
             text = value.decode("utf-8", "surrogateescape").rstrip(" \t")
             if key in headers:
                 headers._repeat(key, text)

@@ -197,7 +197,7 @@ class Span(NamedTuple):
 _pack = msgspec.msgpack.Encoder().encode
 _decode_meta = msgspec.msgpack.Decoder(Meta).decode
 _decode_shard = msgspec.msgpack.Decoder(StoredShard).decode
-pack_log_key = struct.Struct("<qqqqq").pack
+_pack_log_key = struct.Struct("<qqqqq").pack
 _pack_row_key = struct.Struct("<qqq").pack
 _pack_outcome_key = struct.Struct("<qq").pack
 _SPAN = struct.Struct("<qqq")
@@ -255,7 +255,7 @@ class Layout(NamedTuple):
 
 def log_crc(key: tuple[int, int, int, int, int], data: bytes) -> int:
     """``key``: id, previous_id, space, epoch, seq."""
-    return crc32(data, crc32(pack_log_key(*key)))
+    return crc32(data, crc32(_pack_log_key(*key)))
 
 
 def outcome_crc(space: int, seq: int, value: bytes) -> int:

@@ -19,7 +19,6 @@ from functools import cache
 from itertools import starmap
 from math import inf
 from typing import Any, NamedTuple, TypeVar
-from zlib import crc32
 
 import msgspec
 from msgspec.structs import replace
@@ -45,8 +44,6 @@ from shadow_nodes.storage.database.tables import (
     PACKS_MARK,
     PAGE_BYTES,
     PIECES_TABLE,
-    SPAN_BYTES_MAX,
-    SPAN_ENTRIES_MAX,
     Meta,
     References,
     Span,
@@ -54,7 +51,6 @@ from shadow_nodes.storage.database.tables import (
     checked_value,
     log_crc,
     outcome_crc,
-    pack_log_key,
     packs_with,
     row_crc,
     rows_in,
@@ -316,32 +312,19 @@ class StoreTransaction:
         return ShardState(state.space, state.record, spans, tail, state.rows, state.drops)
 
     def _append(self, state: ShardState, entries: list[LogEntry]) -> tuple[list[Span], Span | None]:
-        """This is the hot path. It fills one span at a time, so the work per entry is small."""
-        space, spans, tail = state.space, state.spans, state.tail
-        previous_id = state.last_id
-        done = 0
-        while done < len(entries):
-            epoch, attempt = entries[done].epoch, entries[done].attempt
-            if tail is None or tail.full or tail.epoch != epoch or tail.attempt != attempt:
+        space, spans, tail, previous_id = state.space, state.spans, state.tail, state.last_id
+        for entry in entries:
+            if tail is None or tail.full or (tail.epoch, tail.attempt) != (entry.epoch, entry.attempt):
                 if tail is not None:
                     self._close(space, tail)
                     spans = [*spans, tail]
-                tail = Span(entries[done].seq, epoch, attempt, 0, array("q"))
-            ids, size_bytes, next_id, log = tail.ids[:], tail.size_bytes, self.next_id, self._log
-            part = entries[done : done + SPAN_ENTRIES_MAX - len(ids)]
-            for entry in part:
-                if size_bytes >= SPAN_BYTES_MAX or entry.epoch != epoch or entry.attempt != attempt:
-                    break
-                data = entry.data
-                key = (next_id, previous_id, space, epoch, entry.seq)
-                log += (*key, crc32(data, crc32(pack_log_key(*key))), data)
-                ids.append(next_id)
-                size_bytes += len(data)
-                previous_id = next_id
-                next_id += 1
-            done += next_id - self.next_id
-            self.next_id = next_id
-            tail = Span(tail.first_seq, epoch, attempt, size_bytes, ids)
+                tail = Span(entry.seq, entry.epoch, entry.attempt, 0, array("q"))
+            key = (self.next_id, previous_id, space, entry.epoch, entry.seq)
+            self._log += (*key, log_crc(key, entry.data), entry.data)
+            ids = tail.ids + array("q", [self.next_id])  # a copy: readers have the former span
+            tail = tail._replace(size_bytes=tail.size_bytes + len(entry.data), ids=ids)
+            previous_id = self.next_id
+            self.next_id += 1
         return spans, tail
 
     def _close(self, space: int, tail: Span) -> None:
