@@ -7,6 +7,9 @@ from __future__ import annotations
 
 import asyncio
 import time
+from typing import cast
+
+from msgspec.structs import asdict
 
 from distribution_manager.admin.handlers import Handlers
 from distribution_manager.admin.route_dispatch import Call, RefusalError, Slowly, handles
@@ -50,20 +53,5 @@ class DrainApi(Handlers):
         directory, sites = self._core.directory.copy(), self._core.topology.sites()
         # it takes seconds with 100,000 queues, and heartbeats must go on
         found = await asyncio.to_thread(drain_progress, directory, name, key, replicas, sites)
-        return {
-            "name": found.name,
-            "key": found.key,
-            "marked": found.marked,
-            "primaries": found.primaries,
-            "owners": found.owners,
-            "replicas": found.replicas,
-            "without_quorum": found.without_quorum,
-            "evacuating": found.evacuating,
-            "holding": found.holding,
-            "without_place": found.without_place,
-            "copying": found.copying,
-            "unlisted": found.unlisted,
-            "drained": found.drained,
-            "safe": found.safe,
-            "evacuated": found.evacuated,
-        }
+        fields = cast("DrainState", asdict(found))
+        return {**fields, "drained": found.drained, "safe": found.safe, "evacuated": found.evacuated}

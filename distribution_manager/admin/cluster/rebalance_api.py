@@ -6,7 +6,6 @@ The client executes the steps: each is one promotion. ``GET /admin/demand``: how
 from __future__ import annotations
 
 import asyncio
-import http
 
 from distribution_manager.admin.handlers import Handlers
 from distribution_manager.admin.route_dispatch import Call, Slowly, handles
@@ -18,8 +17,6 @@ from distribution_manager.core.placement.queue_preferences import preferences_of
 from shadowq.admin import routes
 from shadowq.admin.placement import Demands, Rebalance
 from shadowq.admin.route import Empty
-from shadowq.protocol.answers import decode_json
-from shadowq.protocol.errors import ProtocolError
 from shadowq.runtime.slices import one_by_one
 
 DEMAND_SECONDS_MAX = 5.0
@@ -91,13 +88,7 @@ class BalanceApi(Handlers):
         core = self._core
         found = await self._own_demands()
         others = [item for name, item in core.directory.managers.items() if name in core.env.links.managers]
-        for answer in await asyncio.gather(*(self._ask(item.address) for item in others)):
-            found |= answer
+        asked = (self._ask_manager(item.address, routes.DEMAND(), DEMAND_SECONDS_MAX) for item in others)
+        for answer in await asyncio.gather(*asked):
+            found |= answer or {}
         return found
-
-    async def _ask(self, address: str) -> Demands:
-        try:
-            status, body = await self._peers.call(address, routes.DEMAND(), DEMAND_SECONDS_MAX)
-            return decode_json(body, Demands) if status == http.HTTPStatus.OK else {}
-        except (OSError, ProtocolError):
-            return {}

@@ -31,7 +31,10 @@ Replicas = Mapping[str, Mapping[ShardKey, str]]
 
 
 class DrainProgress(msgspec.Struct, frozen=True):
-    """The state of a node or region. Queues are given by name, sorted. ``marked``: it is being drained."""
+    """The state of a node or region. Queues are given by name, sorted. ``marked``: it is being drained.
+
+    The fields are keys of the admin API's DrainState.
+    """
 
     name: str
     key: str
