@@ -514,7 +514,7 @@ class Manager:
             await asyncio.sleep(REGISTRATION_LOOK_SECONDS)
             lease = self.coordination.session
             core = self._core
-            if lease is not None and core.directory.synchronized and not core.registered:
+            if lease is not None and core.directory.synchronized and not core.env.registered:
                 text = (
                     "etcd does not name this process as manager %s: registering again. Does another manager "
                     "have the same name?"

@@ -257,10 +257,6 @@ class ManagerCore:
         self.nodes.ping()
         self.managers.ping()
 
-    @property
-    def registered(self) -> bool:
-        return self.env.registered
-
     def judge(self) -> Judge:
         return Judge(self.env, self.views, self.recoveries)
 

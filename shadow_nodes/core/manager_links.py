@@ -25,7 +25,6 @@ class _Link:
     def __init__(self, hello: Hello, now: Now) -> None:
         self.manager = hello.manager
         self.process_id = hello.process_id
-        self.region = hello.region
         self.versions = hello.version, hello.newest
         self.heard_ms = now.monotonic_ms
         self.bound_ms: int | None = None

@@ -130,7 +130,7 @@ class ManagerProcess(Manager):
 
     def _stay_registered(self) -> None:
         self.timer(REGISTRATION_LOOK_US, self._stay_registered)
-        if self.etcd.lease is not None and self.directory.synchronized and not self.core.registered:
+        if self.etcd.lease is not None and self.directory.synchronized and not self.core.env.registered:
             self.register(self.etcd.lease)
 
     def run(self, begin: Callable[[], Procedure], ended: Ended) -> None:

@@ -197,15 +197,13 @@ def rank_primaries(
     return placements(held, len(nodes), latencies, clients, preferences=preferences, keep=nodes)
 
 
-def why_not(
-    sites: Iterable[Site], *, preferences: Preferences = NO_PREFERENCES, keep: Collection[str] = ()
-) -> list[tuple[Site, str]]:
+def why_not(sites: Iterable[Site], *, preferences: Preferences = NO_PREFERENCES) -> list[tuple[Site, str]]:
     """The sites that ``placements`` uses in no set, or only if there are no better ones, each with the reason."""
     every = list(sites)
-    kept, others = _choosable(every, preferences, frozenset(keep))
+    _, best = _choosable(every, preferences, frozenset())
     reasons = []
     for site in every:
-        chosen = kept.get(site.region) or others.get(site.region)
+        chosen = best.get(site.region)
         if chosen is site:
             reason = site.unfit and f"{site.unfit}: used only if there is no other"
         elif chosen is not None:

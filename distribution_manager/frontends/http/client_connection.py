@@ -82,7 +82,6 @@ class Server(Protocol):
     unread: ByteBudget
     behind_tls_proxy: bool
     ending: bool
-    turns_away: bool
     shape: HeadShape | None
 
     def keeps_open(self, status: int) -> bool: ...
@@ -140,11 +139,6 @@ class HttpConnection(asyncio.Protocol):
 
     def has_hung_up(self) -> bool:
         return has_hung_up(self.transport)
-
-    @property
-    def waiting(self) -> int:
-        """How many exchanges wait behind the current one."""
-        return len(self._exchanges)
 
     # --- the transport's callbacks ---------------------------------------------------------------------------------
 

@@ -450,7 +450,7 @@ async def test_a_body_must_come_in_time_behind_a_running_request(start: Start) -
     reader, writer = await server.connect()
     writer.write(get("/held") + post("/a", b"bc")[:-1])
     [connection] = server.server.connections
-    await until(lambda: connection.waiting == 1)
+    await until(lambda: len(connection._exchanges) == 1)
     echo.release.set()
     assert (await answer(reader))[2] == b"/held"
     assert (await answer(reader))[0] == 408
@@ -629,7 +629,7 @@ async def test_the_number_of_tiny_waiting_requests_is_limited(start: Start) -> N
     writer.write(smallest * 20_000)
     [connection] = server.server.connections
     await until(lambda: connection.reading_paused)
-    assert connection.waiting < 200
+    assert len(connection._exchanges) < 200
 
 
 async def send_all(writer: asyncio.StreamWriter, data: bytes) -> None:
