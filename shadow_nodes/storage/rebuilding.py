@@ -60,14 +60,15 @@ def _copy(store: LogStore, copy_dir: Path) -> None:
         raise NoRoomError("a copy would fill the disk")
     log.info("the damaged store is rebuilt, which may take minutes")
     if store.lost_end:
-        store.identity = _set_back(store.identity)
+        store.identity = set_back(store.identity)
     with closing(LogStore(copy_dir)) as copy:
         copy_store(store, copy)
         copy.reclaim_space()  # it folds, or raises
 
 
-def _set_back(identity: StoreIdentity) -> StoreIdentity:
-    former = FormerStore(identity.incarnation, identity.written_ms, Clock().now().clock_ms)
+def set_back(identity: StoreIdentity) -> StoreIdentity:
+    """The new incarnation begins with the first one, like those that managers give: see TakeIncarnation."""
+    former = FormerStore(identity.incarnation, identity.written_ms, max(identity.written_ms, Clock().now().clock_ms))
     successor = f"{origin(identity.incarnation)}+{secrets.token_hex(8)}"
     return replace(identity, incarnation=successor, former=(*identity.former, former))
 

@@ -9,15 +9,10 @@ nodes fill it again: see "Disks that were set back" in docs/design/time-and-disk
 from __future__ import annotations
 
 import logging
-import secrets
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
-import msgspec
-
-from shadow_nodes.core.store_interface import StoreIdentity
 from shadow_nodes.storage.data_directory import DirectoryLock, has_store, make_data_directory
 from shadow_nodes.storage.postgres import schema
 from shadow_nodes.storage.postgres.connection import DatabaseUnavailableError, StatementError
@@ -26,8 +21,8 @@ from shadow_nodes.storage.postgres.location import Location, NodeName
 from shadow_nodes.storage.postgres.mark import MARK_FILE, read_mark
 from shadow_nodes.storage.postgres.store import PostgresStore
 from shadow_nodes.storage.postgres.tables import Phase
+from shadow_nodes.storage.rebuilding import set_back
 from shadowq.protocol.errors import ConfigError, CorruptError
-from shadowq.protocol.node_messages import FormerStore
 
 NO_PRIVILEGE = "42501"
 SET_BACK_WRITES_SKIPPED = 1 << 32
@@ -116,16 +111,9 @@ def load(database: Database, name: NodeName, mark_dir: Path | None) -> PostgresS
             "is needed, unless shadowq status names queues that wait for your decision",
             doubt,
         )
-        catalog.identity = _set_back(catalog.identity)
+        catalog.identity = set_back(catalog.identity)
         writes_min = max(row.writes, marked) + SET_BACK_WRITES_SKIPPED
     return PostgresStore(database, catalog, mark_dir, writes_min=writes_min, size_bytes=row.size_bytes)
-
-
-def _set_back(identity: StoreIdentity) -> StoreIdentity:
-    """The new incarnation begins with the first one, like those that managers give: see TakeIncarnation."""
-    former = FormerStore(identity.incarnation, identity.written_ms, max(identity.written_ms, int(time.time() * 1000)))
-    successor = f"{identity.incarnation.partition('+')[0]}+{secrets.token_hex(8)}"
-    return msgspec.structs.replace(identity, incarnation=successor, former=(*identity.former, former))
 
 
 @contextmanager
