@@ -29,7 +29,7 @@ class Service(tomodachi.Service):
             await tomodachi.aws_sns_sqs_publish(self, step, topic="steps", group_id="order", deduplication_id=step)
         self.note(message)
 
-    @tomodachi.aws_sns_sqs("steps", queue_name="steps", fifo=True)
+    @tomodachi.aws_sns_sqs("steps", queue_name="steps.fifo", fifo=True)
     async def step(self, message):
         self.note(message)
 

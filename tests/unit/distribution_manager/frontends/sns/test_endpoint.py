@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import json
+import time
 from collections.abc import AsyncIterator
 from typing import Any
 from unittest.mock import Mock
-from urllib.parse import urlencode, urlsplit
+from urllib.parse import urlencode
 from xml.etree import ElementTree
 
 import pytest
@@ -63,7 +64,7 @@ def request_of(
     if service:
         signer(Credentials(key, SECRET), service, "eu-west-1").add_auth(made)
     fields = [(name.encode(), value.encode()) for name, value in [("host", "localhost"), *made.headers.items()]]
-    return HttpRequest(made.method, "/", Headers.of(fields), made.data or b"", query=urlsplit(made.url).query)
+    return HttpRequest(made.method, made.url.removeprefix("http://localhost"), Headers.of(fields), made.data or b"")
 
 
 class Endpoint:
@@ -80,7 +81,7 @@ class Endpoint:
         self.application = SqsEndpoint(
             manager.queues,
             CONFIG,
-            SignatureAuthenticator(KeyRing(find, CONFIG.account)) if signed else None,
+            SignatureAuthenticator(KeyRing(find, CONFIG.account, now_s=time.time)) if signed else None,
             observe=self.observe,
             request_log=self.log,
             traced=TracedCalls(provider.get_tracer("test"), 1, 0, lambda *_: None),
