@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 from typing import Any
+from uuid import uuid4
 
 import pytest
 
@@ -43,10 +44,15 @@ def test_missing_topics_and_subscriptions(topics: TopicBench) -> None:
         assert refusal(call, ResourceArn=ABSENT) == (404, "ResourceNotFound", "Resource does not exist")
     for call in sns.get_subscription_attributes, sns.set_subscription_attributes:
         for topic in ABSENT, topics.topic():
-            assert refusal(call, SubscriptionArn=f"{topic}:1") == (404, "NotFound", "Subscription does not exist")
+            assert refusal(call, SubscriptionArn=f"{topic}:{uuid4()}") == (
+                404,
+                "NotFound",
+                "Subscription does not exist",
+            )
     assert invalid(sns.unsubscribe) == "SubscriptionArn Reason: no value for required parameter"
     assert invalid(sns.unsubscribe, SubscriptionArn="a").endswith("at least 6 elements, not 1")
-    assert invalid(sns.unsubscribe, SubscriptionArn=ABSENT) == "SubscriptionId"
+    for arn in ABSENT, f"{ABSENT}:1":
+        assert invalid(sns.unsubscribe, SubscriptionArn=arn) == "SubscriptionId"
     assert refusal(sns.delete_topic, TopicArn=topics.topic().replace("000000000000", "111122223333"))[0] == 404
     assert invalid(sns.list_topics, NextToken="?") == invalid(sns.list_subscriptions, NextToken="YQ==") == "NextToken"
 

@@ -45,6 +45,8 @@ def test_attributes_are_read_back_at_another_manager(topics: TopicBench) -> None
         topics.owner.set_topic_attributes(TopicArn=arn, AttributeName=name, AttributeValue=value)
         assert topics.attributes(arn)[name] == value
     assert json.loads(topics.attributes(arn)["EffectiveDeliveryPolicy"])["http"]["disableSubscriptionOverrides"]
+    topics.sns.set_topic_attributes(TopicArn=arn, AttributeName="DeliveryPolicy", AttributeValue='{"http":{"a":null}}')
+    assert topics.attributes(arn)["DeliveryPolicy"] == '{"http":{}}'
     topics.sns.set_topic_attributes(TopicArn=arn, AttributeName="KmsMasterKeyId")
     assert "KmsMasterKeyId" not in topics.attributes(arn)
 

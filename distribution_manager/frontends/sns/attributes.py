@@ -91,7 +91,7 @@ def shown(topic: QueueMetadata, arn: str) -> dict[str, str]:
         "Owner": arn.split(":")[4],
         "TopicArn": arn,
         "DisplayName": "",
-        "EffectiveDeliveryPolicy": _json({"http": _HTTP_DELIVERY | {key: one for key, one in http.items() if one}}),
+        "EffectiveDeliveryPolicy": _json({"http": _HTTP_DELIVERY | http}),
         "SubscriptionsConfirmed": str(sum(name.startswith(SUBSCRIPTION_PREFIX) for name in held)),
         "SubscriptionsPending": "0",
         "SubscriptionsDeleted": "0",
@@ -130,6 +130,8 @@ def _delivery_policy(text: str) -> str:
     policy = read_json("DeliveryPolicy", text)
     if not (isinstance(policy, dict) and isinstance(policy.get("http", {}), dict)):
         raise AttributeValueError("DeliveryPolicy: Must be a JSON object, in which http is an object.")
+    if "http" in policy:
+        policy["http"] = {key: one for key, one in policy["http"].items() if one is not None}
     return _json(policy)
 
 

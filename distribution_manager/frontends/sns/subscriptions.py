@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
@@ -19,6 +20,7 @@ from distribution_manager.queues.text_validation import is_queue_name
 from distribution_manager.queues.topics import subscription_in
 from shadowq.text.quoting import excerpt
 
+_is_uuid = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE).fullmatch
 _OTHER_PROTOCOLS = frozenset({"application", "email", "email-json", "firehose", "http", "https", "lambda", "sms"})
 _UNSUPPORTED = {
     "DeliveryPolicy": "delivery policies of subscriptions, which are for HTTP",
@@ -102,7 +104,7 @@ class Subscriptions:
         if request.subscription_arn is None:
             raise invalid("SubscriptionArn Reason: no value for required parameter")
         parts = arn_parts(request.subscription_arn, "SubscriptionArn")
-        if len(parts) == ARN_PARTS:
+        if len(parts) == ARN_PARTS or not _is_uuid(parts[ARN_PARTS]):
             raise invalid("SubscriptionId")
         return await self._topics.open(call, ":".join(parts[:ARN_PARTS]), "SubscriptionArn"), parts[ARN_PARTS]
 

@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 from unittest.mock import Mock
 from urllib.parse import urlencode
+from uuid import UUID
 from xml.etree import ElementTree
 
 import pytest
@@ -36,6 +37,8 @@ from distribution_manager.frontends.sqs.errors import SqsError
 from distribution_manager.frontends.sqs.handler import SqsEndpoint
 from distribution_manager.frontends.sqs.traced_calls import TracedCalls
 from distribution_manager.queues.results import RefusalReason, SentMessage
+from shadowq.protocol.commands import Upgrade
+from shadowq.protocol.versions import NEWEST
 from tests.saturations import OVERLOAD
 from tests.unit.distribution_manager.memory_manager import MemoryManager, start_memory_manager
 
@@ -98,9 +101,11 @@ class Endpoint:
 
 async def started(*, signed: bool) -> Endpoint:
     manager = await start_memory_manager(AccessControl(CONFIG.region, CONFIG.account, enforced=signed))
+    manager.core.env.version = NEWEST
     await manager.queues.create_queue("q", {}, {})
     endpoint = Endpoint(manager, signed=signed)
     assert await endpoint.call({"Action": "CreateTopic", "Name": "t"}) == "sns ok"
+    await manager.submit(manager.find("topic:t").home, Upgrade(NEWEST))
     return endpoint
 
 
@@ -161,7 +166,13 @@ async def test_only_a_stranger_is_refused_before_the_body(endpoint: Endpoint, pr
 
 async def test_each_operation_needs_a_permission(endpoint: Endpoint) -> None:
     for topic in ARN, f"{ARN}-absent":
-        names = {"Name": "t", "TopicArn": topic, "ResourceArn": topic, "SubscriptionArn": f"{topic}:1", "Message": "x"}
+        names = {
+            "Name": "t",
+            "TopicArn": topic,
+            "ResourceArn": topic,
+            "SubscriptionArn": f"{topic}:{UUID(int=1)}",
+            "Message": "x",
+        }
         for action in SnsApi(Mock()).operations:
             assert await endpoint.call({"Action": action, **names}, key="NOBODY") == "sns AuthorizationError"
             assert endpoint.response.status == 403
