@@ -1,6 +1,6 @@
 """How a queue's record changes in a restore. An attribute that names queues or regions needs a line here.
 
-Invariant: a queue with another name sends no dead letters and no copies to queues outside the restore.
+Invariant: a queue or topic with another name sends no dead letters and no copies to queues outside the restore.
 """
 
 from __future__ import annotations
@@ -21,19 +21,20 @@ from distribution_manager.core.queue_config.queue_attributes import (
 )
 from distribution_manager.core.queue_config.shard_layout import ON_FULL
 from distribution_manager.core.queue_config.task_attributes import COPY_TO, KEEP_ORIGINALS, subscribers_of
+from distribution_manager.core.queue_config.topic_attributes import SUBSCRIPTION_PREFIX, subscriptions_of
+from shadowq.protocol.topics import TOPIC_PREFIX
 
 _POLICIES = ("Policy", "RedrivePolicy", "RedriveAllowPolicy")
 _QUEUE_ARN = re.compile(r'("arn:[^:"]*:sqs:[^:"]*:[^:"]*:)([^:"]+)"')
+_TOPIC_ARN = re.compile(r'("arn:[^:"]*:sns:[^:"]*:[^:"]*:)([^:"]+)"')
 
 
 def renamed(queue: QueueMetadata, names: Mapping[str, str]) -> QueueMetadata:
     """``names``: the new name of each queue of the restore."""
     if names[queue.name] == queue.name:
         return queue
-    changes = {
-        policy: _QUEUE_ARN.sub(lambda arn: f'{arn[1]}{names.get(arn[2], arn[2])}"', queue.attributes.get(policy, ""))
-        for policy in _POLICIES
-    }
+    changes = {policy: _with_new_arns(queue.attributes.get(policy, ""), names) for policy in _POLICIES}
+    changes |= _subscriptions(queue, names)
     redrive = redrive_policy(queue.attributes.get("RedrivePolicy", ""))
     if redrive is not None and redrive[0] not in names:
         changes |= _without_dead_letter_queue(queue, names[queue.name])
@@ -43,6 +44,29 @@ def renamed(queue: QueueMetadata, names: Mapping[str, str]) -> QueueMetadata:
     if not kept:
         changes[KEEP_ORIGINALS] = ""
     return replace(_changed(queue, changes), name=names[queue.name])
+
+
+def _with_new_arns(policy: str, names: Mapping[str, str]) -> str:
+    """A queue and a topic may have the same name, and only one of them may be in the restore."""
+
+    def topic_arn(arn: re.Match[str]) -> str:
+        return f'{arn[1]}{names.get(TOPIC_PREFIX + arn[2], arn[2]).removeprefix(TOPIC_PREFIX)}"'
+
+    return _TOPIC_ARN.sub(topic_arn, _QUEUE_ARN.sub(lambda arn: f'{arn[1]}{names.get(arn[2], arn[2])}"', policy))
+
+
+def _subscriptions(topic: QueueMetadata, names: Mapping[str, str]) -> dict[str, str]:
+    """All former ones go first, since one's new name may be another one's former name."""
+    former = subscriptions_of(topic.attributes)
+    changes = {SUBSCRIPTION_PREFIX + one.queue: "" for one in former}
+    for one in former:
+        if queue := names.get(one.queue):
+            endpoint, fallback = f"{one.endpoint.rpartition(':')[0]}:{queue}", names.get(one.fallback, "")
+            policy = _with_new_arns(one.redrive_policy, names) if fallback else ""
+            changes |= replace(
+                one, queue=queue, endpoint=endpoint, fallback=fallback, redrive_policy=policy
+            ).as_attribute()
+    return changes
 
 
 def _without_dead_letter_queue(queue: QueueMetadata, name: str) -> dict[str, str]:

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from distribution_manager.admin.backup_messages import Access, Catalog, LoadAnswer, decode
 from distribution_manager.core.cluster.records import QueueMetadata, decode_record, meta_key
 from distribution_manager.core.queue_config.queue_attributes import redrive_policy
+from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
 from shadowq.admin import routes
 from shadowq.admin.route import Request
 from shadowq.client.admin import TIMEOUT_S, AdminClient
@@ -155,11 +156,12 @@ class _Restorer:
             then = decode_record(QueueMetadata, meta_key(queue.queue_id), logged.value)
         record = self._record(queue, then)
         own = {_dead_letter_queue(then): new.name} if _dead_letter_queue(record) == new.name else {}
+        fallbacks = [one.fallback for one in subscriptions_of(then.attributes)]
         for (origin, shard), answer in zip(pairs, answers, strict=True):
             plan = self._plan.shards[origin]
             if answer.loaded.position.seq != plan.end_seq:
                 raise BackupError(f"the nodes have lost a part of queue {new.name}")
-            targets = {one: names[one] for one in answer.loaded.targets if one in names}
+            targets = {one: names[one] for one in (*answer.loaded.targets, *fallbacks) if one in names}
             command = Restore(origin, plan.cut, own | targets, "" if new.name == queue.name else new.name)
             entry = restore_entry(answer, command, plan.unix_ms)
             self._step(new.name, shard, ApplyEntries([entry]))

@@ -14,6 +14,7 @@ from distribution_manager.core.cluster.records import QueueMetadata
 from shadowq.now import utc_text
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS
+from shadowq.protocol.topics import TOPIC_PREFIX, is_topic
 from shadowq_tools.backup.consistent_cut import consistent_cut, effects_in, seq_at
 from shadowq_tools.backup.errors import BackupError, DamagedError
 from shadowq_tools.backup.manifest import LogPiece, Manifest, ShardCopy, Snapshot
@@ -169,7 +170,14 @@ def _names(queues: list[QueueMetadata], wish: Wish) -> dict[str, str]:
     names = {}
     for queue in queues:
         ending = ".fifo" if queue.fifo else ""
-        name = names[queue.name] = wish.name or queue.name.removesuffix(ending) + wish.suffix + ending
+        name = wish.name or queue.name.removesuffix(ending) + wish.suffix + ending
+        if is_topic(queue.name):
+            name = TOPIC_PREFIX + name.removeprefix(TOPIC_PREFIX)
+        elif is_topic(name):
+            raise BackupError(f"{queue.name} cannot become {name}: begin a name with {TOPIC_PREFIX} only for a topic")
+        names[queue.name] = name
         if name.endswith(".fifo") != queue.fifo:
-            raise BackupError(f"{queue.name} cannot become {name}: end a name with .fifo only for a FIFO queue")
+            raise BackupError(
+                f"{queue.name} cannot become {name}: end a name with .fifo only for a FIFO queue or topic"
+            )
     return names

@@ -39,7 +39,7 @@ from distribution_manager.core.placement.placement import NotEnoughRegionsError,
 from distribution_manager.core.placement.queue_preferences import preferences_of
 from distribution_manager.core.queue_config.queue_attributes import decode_queue
 from distribution_manager.queues.errors import QueueUnavailableError
-from distribution_manager.queues.text_validation import is_queue_name
+from distribution_manager.queues.text_validation import is_queue_name, is_topic_name
 from shadowq.admin import routes
 from shadowq.admin.backup import CheckQuery, LoadQuery
 from shadowq.admin.route import Empty, Named
@@ -48,6 +48,7 @@ from shadowq.protocol.commands import ShardKey, encode
 from shadowq.protocol.copies import STEP_SECONDS_MAX, ApplyEntries, Loaded, StepAnswer
 from shadowq.protocol.errors import ProtocolError, RejectedError
 from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX
+from shadowq.protocol.topics import TOPIC_NAME_CHARACTERS_MAX, TOPIC_PREFIX, is_topic
 
 _TAKEN = "there is a queue {} already: delete it, or restore under another name with --as or --suffix"
 _ERRORS: Errors = {ProtocolError: (400, "{}"), QueueUnavailableError: (503, "{}"), RejectedError: (409, "{}")}
@@ -124,7 +125,11 @@ class RestoreApi(Handlers):
 
     def _queue_in(self, body: bytes) -> QueueMetadata:
         queue = decode(body, QueueMetadata)
-        if not is_queue_name(queue.name):
+        if is_topic(queue.name):
+            if not is_topic_name(queue.name.removeprefix(TOPIC_PREFIX)):
+                advice = f"use up to {TOPIC_NAME_CHARACTERS_MAX} letters, digits, - and _ after {TOPIC_PREFIX}"
+                raise RejectedError(f"{queue.name!r} is not a topic's name: {advice}")
+        elif not is_queue_name(queue.name):
             raise RejectedError(
                 f"{queue.name!r} is not a queue's name: use up to {QUEUE_NAME_CHARACTERS_MAX} letters, digits, - and _"
             )

@@ -17,7 +17,7 @@ from distribution_manager.admin.route_dispatch import Call, RefusalError, handle
 from distribution_manager.core.cluster.records import queue_key
 from distribution_manager.core.recovery.logged_queues import FoundQueue, found_queues
 from distribution_manager.core.recovery.rolled_back_shards import SetBackShard, set_back_shards
-from distribution_manager.queues.text_validation import is_queue_name
+from distribution_manager.queues.text_validation import is_queue_name, is_topic_name
 from shadowq.admin import routes
 from shadowq.admin.rollbacks import (
     PutBack,
@@ -31,6 +31,7 @@ from shadowq.admin.rollbacks import (
 from shadowq.admin.route import Empty
 from shadowq.now import utc_text
 from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.topics import TOPIC_PREFIX, is_topic
 
 
 class RestoredApi(Handlers):
@@ -112,9 +113,13 @@ class UnlistedApi(Handlers):
         if not queue.complete:
             raise RefusalError(409, "no reachable node holds some of its shards: bring the other nodes back first")
         name = call.query.get("name", queue.metadata.name)
+        noun, is_valid = "queue", is_queue_name(name)
+        if is_topic(queue.metadata.name):
+            bare = name.removeprefix(TOPIC_PREFIX)
+            name, noun, is_valid = TOPIC_PREFIX + bare, "topic", is_topic_name(bare)
         if name != queue.metadata.name:
-            if not is_queue_name(name) or name.endswith(".fifo") != queue.metadata.fifo:
-                kind = "FIFO queue, which ends with .fifo" if queue.metadata.fifo else "standard queue"
+            if not is_valid or name.endswith(".fifo") != queue.metadata.fifo:
+                kind = f"FIFO {noun}, which ends with .fifo" if queue.metadata.fifo else f"standard {noun}"
                 raise RefusalError(400, f"{name!r} is not the name of a {kind}")
             queue = queue.renamed(name)
         return await self._write(queue)

@@ -1,4 +1,4 @@
-"""A queue that is restored under another name, without its dead-letter queue, has attributes that fit together."""
+"""A queue or topic that is restored under another name, without some of its targets, has attributes that fit."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from distribution_manager.core.queue_config.queue_attributes import redrive_policy
 from distribution_manager.core.queue_config.shard_layout import conflict
+from distribution_manager.core.queue_config.topic_attributes import Subscription, subscriptions_of
 from distribution_manager.queues.task_attribute_validation import check_combination
 from shadowq.protocol.versions import NEWEST
 from shadowq_tools.backup.new_records import renamed
@@ -32,3 +33,25 @@ def test_it_keeps_its_failed_tasks_and_can_be_changed(attributes: dict[str, str]
     check_combination(queue.name, queue.attributes, 0, NEWEST)
     assert conflict(queue) == ""
     assert redrive_policy(queue.attributes.get("RedrivePolicy", "")) == policy
+
+
+def subscription(queue: str, fallback: str = "") -> Subscription:
+    policy = fallback and json.dumps({"deadLetterTargetArn": f"arn:aws:sqs:r:1:{fallback}"})
+    return Subscription("id", queue, f"arn:aws:sqs:r:1:{queue}", True, '{"a":["a"]}', "", policy, fallback)
+
+
+def test_a_topic_keeps_only_subscriptions_and_fallbacks_within_the_restore() -> None:
+    """The new name of the first queue is the former name of the second."""
+    former = [subscription("a", "a2"), subscription("a2", "outside"), subscription("outside", "a")]
+    attributes = {name: text for one in former for name, text in one.as_attribute().items()}
+    names = {"topic:t": "topic:t2", "a": "a2", "a2": "a22"}
+    topic = renamed(replace(World().queue, name="topic:t", attributes=attributes), names)
+    assert (topic.name, len(topic.attributes)) == ("topic:t2", 2)
+    assert subscriptions_of(topic.attributes) == [subscription("a2", "a22"), subscription("a22")]
+
+
+@pytest.mark.parametrize(("names", "topic"), [({"q": "new"}, "q"), ({"q": "new", "topic:q": "topic:other"}, "other")])
+def test_a_policy_tells_a_topic_from_a_queue_of_the_same_name(names: dict[str, str], topic: str) -> None:
+    policy = '{{"Resource": "arn:aws:sqs:r:1:{}", "aws:SourceArn": "arn:aws:sns:r:1:{}"}}'
+    queue = renamed(replace(World().queue, attributes={"Policy": policy.format("q", "q")}), names)
+    assert queue.attributes == {"Policy": policy.format("new", topic)}
