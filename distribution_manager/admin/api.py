@@ -38,7 +38,7 @@ from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.health.queue_availability import Judge
 from distribution_manager.core.queue_config.pause_attributes import pause_of
 from distribution_manager.core.queue_config.shard_layout import is_asynchronous
-from distribution_manager.core.queue_config.task_attributes import COPY_TO, LIMITS, subscribers_of
+from distribution_manager.core.queue_config.task_attributes import LIMITS
 from shadowq.admin import routes
 from shadowq.admin.route import Empty
 from shadowq.admin.status import (
@@ -265,10 +265,6 @@ class AdminApi(Handlers):
             "dead_letter_queue": dead_letter_queue(queue) or None,
             "pause": pause_of(queue.attributes, self._queues.unix_ms),
         }
-
-    def _missing_subscribers(self, queue: QueueMetadata) -> list[str]:
-        subscribers = subscribers_of(queue.attributes.get(COPY_TO, ""))
-        return [one.queue for one in subscribers if one.queue not in self._core.directory.queue_ids]
 
     def _missing_dead_letter_queue(self, queue: QueueMetadata) -> str | None:
         name = dead_letter_queue(queue)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable
 from http import HTTPStatus
 from typing import NamedTuple, TypeVar
@@ -9,11 +10,15 @@ from typing import NamedTuple, TypeVar
 from distribution_manager.admin.replica_inspector import Inspector
 from distribution_manager.admin.route_dispatch import RefusalError
 from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
+from distribution_manager.core.queue_config.task_attributes import COPY_TO, subscribers_of
+from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.queues.service import QueueService
 from shadowq.admin.route import Request
 from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.errors import ProtocolError
+from shadowq.protocol.topics import TOPIC_PREFIX, is_topic
+from shadowq.text.quoting import excerpt
 
 T = TypeVar("T")
 
@@ -25,6 +30,12 @@ class AdminContext(NamedTuple):
     inspector: Inspector
 
 
+def refuse_topic(name: str) -> None:
+    """For what only a queue can do. Raises RefusalError, whether or not the topic exists."""
+    if is_topic(name):
+        raise RefusalError(400, f"{excerpt(name)} is a topic, and this works only for queues: name a subscriber")
+
+
 class Handlers:
     def __init__(self, context: AdminContext) -> None:
         self._driver, self._queues, self._peers, self._inspector = context
@@ -32,11 +43,25 @@ class Handlers:
         self._etcd = context.driver.coordination
 
     def _known_queue(self, name: str) -> QueueMetadata:
-        """From this manager's cache of etcd. Raises RefusalError."""
+        """A queue or a topic, from this manager's cache of etcd. Raises RefusalError."""
         queue = self._core.directory.queue(name)
         if queue is None:
             raise RefusalError(404, f"there is no queue {name!r}")
         return queue
+
+    async def _only_queue(self, name: str) -> QueueMetadata:
+        """Raises NoSuchQueueError, and RefusalError for a topic."""
+        refuse_topic(name)
+        return await self._queues.existing_queue(name)
+
+    def _missing_subscribers(self, queue: QueueMetadata) -> list[str]:
+        subscribers = subscribers_of(queue.attributes.get(COPY_TO, "")) or subscriptions_of(queue.attributes)
+        return [one.queue for one in subscribers if one.queue not in self._core.directory.queue_ids]
+
+    def _topic_places(self) -> slice:
+        """Where the topics are in the cache's sorted names."""
+        names = self._core.directory.names
+        return slice(bisect_left(names, TOPIC_PREFIX), bisect_left(names, f"{TOPIC_PREFIX}\x7f"))
 
     def _existing(self, names: Iterable[str]) -> list[QueueMetadata]:
         """Those of these queues that the cache has and can read, each once."""

@@ -17,16 +17,22 @@ class QueuesQuery(TypedDict, total=False):
     """``search``: a part of the name. ``page`` counts from 0. ``queues``: only these, separated by commas.
 
     ``troubles``: add each queue's trouble and rates. Without ``search`` and ``queues``, those in trouble come first.
+    ``topics``: list topics instead of queues. Their names begin with ``topic:``.
     """
 
     troubles: bool
+    topics: bool
     search: str
     page: Annotated[int, msgspec.Meta(ge=0)]
     queues: str
 
 
 class QueueSummary(TypedDict):
-    """Counts that no owner or replica reports are null. ``dead_letters``: the depth of its dead-letter queue."""
+    """Counts that no owner or replica reports are null. ``dead_letters``: the depth of its dead-letter queue.
+
+    Only a topic has ``subscriptions`` and ``missing_subscribers``. Its ``depth`` counts messages whose copies wait,
+    and ``oldest_s`` is how long its owner has seen the first of them wait.
+    """
 
     name: str
     verdict: NotRequired[Availability]
@@ -43,6 +49,8 @@ class QueueSummary(TypedDict):
     trouble: NotRequired[Trouble | None]
     per_second: NotRequired[Rates]
     dead_letters: NotRequired[int | None]
+    subscriptions: NotRequired[int]
+    missing_subscribers: NotRequired[list[str]]
 
 
 class QueuesPage(TypedDict):
@@ -114,9 +122,22 @@ class SubscriberRow(TypedDict):
     filter: dict[str, list[str]]
 
 
+class SubscriptionRow(TypedDict):
+    """``raw``: copies come without an envelope. ``filter_policy``: JSON, about attributes unless ``filters_body``."""
+
+    queue: str
+    raw: bool
+    filter_policy: str | None
+    filters_body: bool
+    dead_letter_queue: str | None
+
+
 class QueueDetails(TypedDict):
+    """``subscribers`` are those of a queue's CopyTo, and ``subscriptions`` those of a topic."""
+
     schedules: list[ScheduleRow]
     subscribers: list[SubscriberRow]
+    subscriptions: NotRequired[list[SubscriptionRow]]
     keeps_originals: bool
     tags: dict[str, str]
     policy: str | None

@@ -75,14 +75,14 @@ USAGE = Get[traffic.UsageQuery, traffic.UsagePage](
 
 # --- queues and messages ---------------------------------------------------------------------------------------------
 
-QUEUES = Get[queues.QueuesQuery, queues.QueuesPage]("/admin/queues", "look", "List queues.", console=True)
+QUEUES = Get[queues.QueuesQuery, queues.QueuesPage]("/admin/queues", "look", "List queues, or topics.", console=True)
 CREATE_QUEUE = Post[Named, queues.NewQueue, Named](
     "/admin/queues", "administer", "Create a queue.", console=True, needs_etcd=True
 )
 QUEUE_SETTINGS = Get[queues.SettingsQuery, queues.QueueDetails](
     "/admin/queue-settings",
     "look",
-    "Show a queue's schedules, subscribers, tags and policy.",
+    "Show a queue's or topic's schedules, subscribers, tags and policy.",
     role_with={"bodies": "read"},
     console=True,
 )

@@ -36,6 +36,8 @@ STRANGERS_MAX = 128
 As many again may be in their TLS handshake."""
 STRANGER_BYTES_MAX = 64 * 1024
 """What a stranger may send. Its connection ends with the first answer."""
+LINE_BYTES_MAX = 24 * 1024
+"""Of a request's first line. Managers ask each other about 75 names at once, and those of topics are long."""
 CLOSE_SECONDS_MAX = 1.0
 """How long requests may take to finish when the server stops."""
 BACKLOG = 1024
@@ -63,7 +65,11 @@ class BoundedRunner:
         app.middlewares.insert(0, self._meet)
         app.on_response_prepare.append(_complete_headers)
         self._runner = web.AppRunner(
-            app, access_log=None, shutdown_timeout=CLOSE_SECONDS_MAX, keepalive_timeout=IDLE_SECONDS_MAX
+            app,
+            access_log=None,
+            shutdown_timeout=CLOSE_SECONDS_MAX,
+            keepalive_timeout=IDLE_SECONDS_MAX,
+            max_line_size=LINE_BYTES_MAX,
         )
         self._listener: asyncio.Server | None = None
         self._optional_tls: OptionalTls | None = None

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from distribution_manager.core.limits import OUTBOX_COPIED_BYTES_MAX, OUTBOX_MESSAGES_MAX
 from shadowq.admin.status import QueueStatus, ReplicaStatus
 from shadowq.protocol.commands import OUTSIDE
+from shadowq.protocol.topics import is_topic
 from shadowq_tools.cli.findings import Finding, Look
 from shadowq_tools.local_cluster.status import first_names
 
@@ -97,7 +98,13 @@ def _outbox(queue: QueueStatus, before: ReplicaStatus, now: ReplicaStatus) -> It
 def _subscribers(before: QueueStatus, queue: QueueStatus) -> Iterator[Finding]:
     if before.get("missing_subscribers") and (missing := queue.get("missing_subscribers")):
         problem = f"its CopyTo names queues that do not exist, so their copies are dropped: {first_names(missing)}"
-        yield Finding("subscriber", queue["name"], problem, "Create them again, or take them out of CopyTo.")
+        remedy = "Create them again, or take them out of CopyTo."
+        if is_topic(queue["name"]):
+            problem = (
+                f"subscribed queues do not exist, so their copies are dropped or dead-lettered: {first_names(missing)}"
+            )
+            remedy = "Create them again, or unsubscribe them."
+        yield Finding("subscriber", queue["name"], problem, remedy)
 
 
 def _late_deletes(queue: QueueStatus, before: ReplicaStatus, now: ReplicaStatus) -> Iterator[Finding]:

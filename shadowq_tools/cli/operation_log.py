@@ -140,7 +140,7 @@ def operation_line(record: ShardLine) -> str:
 
 def _detail(record: Mapping[str, Any]) -> str:  # noqa: PLR0911 (a table)
     match record["operation"]:
-        case "send" | "accept":
+        case "send" | "publish" | "accept":
             return ", ".join(_message(message) for message in record["messages"])
         case "receive":
             given = [f"{message['id']} (delivery {message['delivery']})" for message in record.get("given", [])]
@@ -177,9 +177,11 @@ def _message(message: Record) -> str:
     parts = [message["id"]] if "id" in message else [f"message {message['number']} delivery {message['delivery']}"]
     parts += [f"{message['bytes']} B"] if "bytes" in message else []
     parts += [f"group {message['group']}"] if "group" in message else []
+    parts += [f"to {','.join(message['recipients']) or 'no queue'}"] if "recipients" in message else []
     parts += [f"for {message['timeout_ms']} ms"] if "timeout_ms" in message else []
     parts += [f"duplicate of {message['duplicate_of']}"] if "duplicate_of" in message else []
     parts += [f"refused {message['refused']}"] if "refused" in message else []
+    parts += [f"subject {json.dumps(message['subject'])}"] if "subject" in message else []
     parts += [json.dumps(message["body"])] if "body" in message else []
     return " ".join(parts)
 

@@ -34,6 +34,8 @@ from shadowq.admin.traffic import (
     OwnActivity,
     QueueActivity,
 )
+from shadowq.net.link_listener import LINE_BYTES_MAX
+from shadowq.protocol.topics import TOPIC_NAME_CHARACTERS_MAX, is_topic
 from shadowq.runtime.slices import in_slices
 
 WINDOW_SECONDS: Final = 2.0
@@ -49,6 +51,7 @@ QUEUES_REPORTED_MAX: Final = 4 * QUEUES_MAX
 SEARCHED_QUEUES_PER_SECOND: Final = 5_000
 """A manager with many queues looks for the deepest and oldest less often."""
 
+assert (QUEUES_MAX + NAMED_MAX) * (TOPIC_NAME_CHARACTERS_MAX + len("topic%3A%2C")) < LINE_BYTES_MAX - 100
 
 T = TypeVar("T")
 
@@ -172,7 +175,7 @@ class ActivityApi(Handlers):
         return await self._contents(call.query.get("queues", "").split(","))
 
     async def _contents(self, busy: list[str]) -> dict[str, Contents]:
-        """What the shards hold that this manager owns, by their queues' names."""
+        """What the shards hold that this manager owns, by their queues' names. A topic has only its outbox."""
         owners = self._core.ownership.owners
         if time.monotonic() >= self._next_search_s:
             self._next_search_s = time.monotonic() + len(owners) / SEARCHED_QUEUES_PER_SECOND
@@ -183,10 +186,13 @@ class ActivityApi(Handlers):
             queue, leader = directory.metadata(shard), owners[shard].leader if shard in owners else None
             if queue is None or leader is None or leader.summary is None:
                 continue
+            age_ms = (
+                leader.housekeeping.outbox_stalled_ms() if is_topic(queue.name) else leader.summaries.oldest_age_ms()
+            )
             row: Contents = {
                 "depth": leader.summary.held + leader.summary.outbox,
                 "in_flight": leader.summary.in_flight,
-                "oldest_s": leader.summaries.oldest_age_ms() / 1000,
+                "oldest_s": age_ms / 1000,
             }
             if queue.shards > 1:
                 row["shards_counted"] = int(shard in queue.live_shards)

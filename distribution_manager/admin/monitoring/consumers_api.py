@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from itertools import chain, zip_longest
 from typing import Final, get_args
 
-from distribution_manager.admin.handlers import AdminContext, Handlers
+from distribution_manager.admin.handlers import AdminContext, Handlers, refuse_topic
 from distribution_manager.admin.monitoring.activity import NAMED_MAX, SEARCHED_QUEUES_PER_SECOND, named_queues
 from distribution_manager.admin.monitoring.queue_trouble import TroubleRules, added, dead_letter_queue
 from distribution_manager.admin.route_dispatch import Call, handles
@@ -61,6 +61,7 @@ class ConsumersApi(Handlers):
 
     @handles(routes.CONSUMERS)
     async def _consumers(self, call: Call[QueueQuery]) -> QueueConsumers:
+        refuse_topic(call.query["queue"])
         queue = self._known_queue(call.query["queue"])
         reports = await self._ask_all({"queues": queue.name, "consumers": True})
         rows = [row for report in reports.values() if report for row in report["consumers"]]

@@ -31,7 +31,7 @@ QUEUES_COUNTED_MAX = 10_000
 """Requests are counted for at most this many queues. Beyond that, the half with the lower ranks is forgotten."""
 SEND_SECONDS = (0.01, 0.05, 0.2, 1.0, 5.0)
 """The buckets of sends. There are few, because each queue has all of them."""
-_SENDS = frozenset({"SendMessage", "SendMessageBatch"})
+_SENDS = frozenset({"SendMessage", "SendMessageBatch", "Publish", "PublishBatch"})
 _BOUNDS = (*map(str, SEND_SECONDS), "+Inf")
 _OWN_SIGNALS = frozenset({Signal.MESSAGE_RATE, Signal.ACK_LATENCY})
 """The other signals are of the node with the primary, which reports them itself."""

@@ -53,7 +53,7 @@ class RegionsApi(Handlers):
         ]
         return {
             "answered_by": self._core.config.manager,
-            "queue_count": len(directory.queues),
+            "queue_count": len(directory.queues) - len(self._existing(directory.names[self._topic_places()])),
             "drains": drains,
             "saturations": saturation_rows(self._core.judge().views),
             **self._processes(),

@@ -112,7 +112,8 @@ def _described(  # noqa: PLR0911, PLR0912 - a table
         case commands.Send() | commands.Recur():
             contents = [_content(content, bodies=bodies) for content in command.messages]
             ids = [{"id": message_id(*sent_id(entry, operation, place))} for place in range(len(contents))]
-            return {"operation": "send", "messages": _joined(ids, contents)}
+            kind = "publish" if isinstance(command, commands.Publish) else "send"
+            return {"operation": kind, "messages": _joined(ids, contents)}
         case commands.Receive():
             fields = msgspec.structs.asdict(command).items()
             hidden = commands.Attempted.__struct_fields__
@@ -195,6 +196,10 @@ def _content(content: commands.Content, *, bodies: bool) -> LogRecord:
         record["group"] = content.group_id
     if content.deduplication_id:
         record["deduplication_id"] = content.deduplication_id
+    if isinstance(content, commands.Published):
+        record["recipients"] = [one.queue for one in content.recipients]
+        if bodies and content.heading.subject:
+            record["subject"] = content.heading.subject
     if bodies:
         record["body"] = content.body
     return record

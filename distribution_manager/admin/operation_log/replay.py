@@ -3,7 +3,7 @@
 Model: messages go into the target as dead letters do (``Accept``). Their numbers come from their places in the source's
 log, and the name of their outbox from the replay's id. So the target takes each message once, however often it is sent.
 A message keeps its id, body, attributes, group and deduplication id. Its time of sending is new. Neither the target's
-deduplication nor a delay holds it back.
+deduplication nor a delay holds it back. A topic's messages are replayed as they were published, without an envelope.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from dataclasses import KW_ONLY, dataclass
 
 import msgspec
 from aiohttp import web
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
-from distribution_manager.admin.handlers import Handlers
+from distribution_manager.admin.handlers import Handlers, refuse_topic
 from distribution_manager.admin.operation_log.log_api import DIGITS_MAX, LOG_ERRORS, Write, line_writer, locate
 from distribution_manager.admin.operation_log.log_reader import LogError, LoggedEntry, LogReader, MistakeError
 from distribution_manager.admin.route_dispatch import Call, RefusalError, handles
@@ -31,7 +31,7 @@ from distribution_manager.queues.service import QueueService
 from distribution_manager.queues.shard_calls import named_shard
 from shadowq.admin import routes
 from shadowq.admin.log import ReplayLine, ReplayQuery
-from shadowq.protocol.commands import Accept, Content, OutboxMessage, Purge, Recur, Refused, Send, Sent
+from shadowq.protocol.commands import Accept, Content, OutboxMessage, Published, Purge, Recur, Refused, Send, Sent
 from shadowq.protocol.limits import ENTRY_BYTES_MAX
 from shadowq.protocol.log_pages import Repeated, Taken
 from shadowq.protocol.prerelease import sent_id
@@ -86,6 +86,7 @@ class ReplayApi(Handlers):
     @handles(routes.REPLAY, LOG_ERRORS)
     async def handle(self, call: Call[ReplayQuery]) -> web.StreamResponse:
         query = call.query
+        refuse_topic(query["into"])
         source, target = (self._core.directory.queue(name) for name in (query["source"], query["into"]))
         rate, replay_id = query.get("rate", "0"), query.get("id", "") or secrets.token_hex(8)
         if source is None:
@@ -174,6 +175,8 @@ class _Replay:
         self._counts.messages += 1
         if self.dry_run:
             return
+        if isinstance(content, Published):
+            content = Content(*astuple(content)[: len(Content.__struct_fields__)])
         content = replace(content, task=None)  # no second notice, and no deadline that has passed
         size_bytes = len(content.body) + len(content.attributes)
         if len(self._waiting) >= self._batch_max or self._waiting_bytes + size_bytes > ENTRY_BYTES_MAX // 2:

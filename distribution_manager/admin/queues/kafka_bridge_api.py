@@ -72,7 +72,7 @@ class BridgeApi(Handlers):
     async def _queue(self, query: BridgeQuery, *, for_sqs: bool = False) -> QueueMetadata:
         if self._core.env.version < versions.BRIDGES:
             raise RefusalError(409, "a bridge needs cluster version 2: run shadowq upgrade --finish")
-        queue = await self._queues.existing_queue(query["queue"])
+        queue = await self._only_queue(query["queue"])
         if query.get("id", queue.queue_id) != queue.queue_id:
             raise RefusalError(409, f"queue {queue.name} was recreated")
         if for_sqs and not self._queues.knows_retries:
@@ -123,9 +123,7 @@ class BridgeApi(Handlers):
     async def _divert(self, call: Call[BridgeQuery]) -> list[str]:
         queue = await self._queue(call.query)
         name = routes.BRIDGE_DIVERT.decode_body(call.body)
-        target = await self._queues.find_queue(name)
-        if target is None:
-            raise RefusalError(404, f"there is no queue {name!r}: create it first")
+        target = await self._only_queue(name)
         if target.name == queue.name or target.fifo != queue.fifo:
             kind = "FIFO" if queue.fifo else "standard"
             raise RefusalError(400, f"the messages leave {queue.name} as dead letters: name another {kind} queue")

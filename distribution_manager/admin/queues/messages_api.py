@@ -60,7 +60,7 @@ class MessagesApi(Handlers):
     @handles(routes.MESSAGES, _ERRORS)
     async def _page(self, call: Call[MessagesQuery]) -> MessagesPage:
         query = call.query
-        queue, bodies = await self._queues.existing_queue(query["queue"]), query.get("bodies") == "1"
+        queue, bodies = await self._only_queue(query["queue"]), query.get("bodies") == "1"
         limit = query.get("limit", PAGE_MESSAGES_DEFAULT)
         found, step = await self._browser.page(queue, _wanted(query), _start(query), limit, contents=bodies)
         messages = [shown_message(one, bodies=bodies) for one in found]
@@ -69,7 +69,7 @@ class MessagesApi(Handlers):
     @handles(routes.CAUSES, _ERRORS)
     async def _causes(self, call: Call[CausesQuery]) -> CausesStep:
         query = call.query
-        queue, bodies = await self._queues.existing_queue(query["queue"]), query.get("bodies") == "1"
+        queue, bodies = await self._only_queue(query["queue"]), query.get("bodies") == "1"
         if "by" in query and not bodies:
             raise InvalidMessageError("grouping by an attribute needs bodies=1")
         causes = CauseGroups(query.get("by", ""), bodies=bodies)
@@ -81,8 +81,8 @@ class MessagesApi(Handlers):
         query = call.query
         if "act" not in query or "job" not in query or ("to" in query) != (query["act"] in {"copy", "move"}):
             raise InvalidMessageError("give the parameters act and job; to is for copy and move, which need it")
-        queue = await self._queues.existing_queue(query["queue"])
-        target = await self._queues.existing_queue(query["to"]) if "to" in query else None
+        queue = await self._only_queue(query["queue"])
+        target = await self._only_queue(query["to"]) if "to" in query else None
         if target is not None and (target.name == queue.name or target.fifo != queue.fifo):
             raise InvalidMessageError(f"the target must be another {'FIFO' if queue.fifo else 'standard'} queue")
         if target is not None and target.attributes.get(KEEP_ORIGINALS) == "false":
@@ -103,7 +103,7 @@ class MessagesApi(Handlers):
     @handles(routes.SEND_MESSAGE, _ERRORS)
     async def _send(self, call: Call[MessagesQuery]) -> SentMessage:
         query = call.query
-        new, queue = routes.SEND_MESSAGE.decode_body(call.body), await self._queues.existing_queue(query["queue"])
+        new, queue = routes.SEND_MESSAGE.decode_body(call.body), await self._only_queue(query["queue"])
         if "job" not in query:
             raise InvalidMessageError("give the parameter job: a random string, the same if you retry the request")
         if queue.fifo and not new.group:

@@ -44,7 +44,7 @@ class PauseApi(Handlers):
         return await self._set(call, {"MaxRate": str(call.query["max_rate"] or "")})
 
     async def _set(self, call: Call[Any], attributes: dict[str, str]) -> QueuePause:
-        queue = await self._queues.existing_queue(call.query["queue"])
+        queue = await self._only_queue(call.query["queue"])
         author = Principal("", str(CALLER.get()))  # the operation log shows it in place of an access key
         fingerprint = sha256(call.request.path_qs.encode(errors="replace")).digest()[:FINGERPRINT_BYTES]
         invocation = (fingerprint, FIRST_ATTEMPT) if call.query.get("job") else NO_INVOCATION

@@ -1,6 +1,7 @@
 """``GET /admin/queue-settings?queue=NAME``: a queue's schedules, subscribers, tags, policy and dead-letter sources.
 
 ``POST /admin/policy/remove`` is the way out of a policy that denies everybody, as the root user is in AWS.
+Both work for topics, which have policies too.
 
 Invariant: a schedule's body and attributes are those of a message. They come only with ``bodies=1``, for which
 its route asks for the role read.
@@ -18,10 +19,12 @@ from distribution_manager.admin.handlers import Handlers
 from distribution_manager.admin.route_dispatch import Call, RefusalError, handles
 from distribution_manager.core.queue_config.schedule_attributes import running_schedules, schedules_of
 from distribution_manager.core.queue_config.task_attributes import COPY_TO, KEEP_ORIGINALS, subscribers_of
+from distribution_manager.core.queue_config.topic_attributes import Subscription, subscriptions_of
 from distribution_manager.queues.errors import NoSuchQueueError
 from shadowq.admin import routes
-from shadowq.admin.queues import QueueDetails, QueueQuery, ScheduleRow, SettingsQuery
+from shadowq.admin.queues import QueueDetails, QueueQuery, ScheduleRow, SettingsQuery, SubscriptionRow
 from shadowq.admin.route import Empty
+from shadowq.protocol.topics import is_topic
 from shadowq.text.quoting import excerpt
 
 SOURCES_MAX: Final = 10
@@ -39,7 +42,8 @@ class QueueSettingsApi(Handlers):
         return {
             "schedules": list(_schedules(queue.attributes, bodies=call.query.get("bodies") == "1")),
             "subscribers": [{"name": one.queue, "filter": one.match} for one in subscribers],
-            "keeps_originals": queue.attributes.get(KEEP_ORIGINALS) != "false",
+            "subscriptions": list(map(_subscription, subscriptions_of(queue.attributes))),
+            "keeps_originals": queue.attributes.get(KEEP_ORIGINALS) != "false" and not is_topic(name),
             "tags": queue.tags,
             "policy": queue.attributes.get("Policy"),
             "dead_letter_sources": [source.name for source in sources[:SOURCES_MAX]],
@@ -52,9 +56,19 @@ class QueueSettingsApi(Handlers):
         name = call.query["queue"]
         queue = await self._queues.find_queue(name) or await self._queues.find_topic(name)
         if queue is None:
-            raise NoSuchQueueError(excerpt(call.query["queue"]))
+            raise NoSuchQueueError(excerpt(name))
         await self._queues.change_queue(queue, INTERNAL, {"Policy": ""})
         return {}
+
+
+def _subscription(one: Subscription) -> SubscriptionRow:
+    return {
+        "queue": one.queue,
+        "raw": one.raw,
+        "filter_policy": one.filter_policy or None,
+        "filters_body": one.scope == "MessageBody",
+        "dead_letter_queue": one.fallback or None,
+    }
 
 
 def _schedules(attributes: Mapping[str, str], *, bodies: bool) -> Iterator[ScheduleRow]:

@@ -1,7 +1,7 @@
 """``/admin/queues``: GET gives a page of queues, with where they are and what they hold. POST creates one.
 
-GET takes ``search`` (a part of the name) and ``page`` (from 0), or ``queues=A,B``. POST takes ``name``, and may be
-repeated.
+GET takes ``search`` (a part of the name), ``page`` (from 0) and ``topics``, or ``queues=A,B``. POST takes ``name``, and
+may be repeated.
 Invariant: looking wakes no queue. If no owner says what a queue holds, its replicas tell the depth; the rest is null.
 """
 
@@ -11,7 +11,7 @@ import asyncio
 
 import msgspec
 
-from distribution_manager.admin.handlers import AdminContext, Handlers
+from distribution_manager.admin.handlers import AdminContext, Handlers, refuse_topic
 from distribution_manager.admin.monitoring.activity import NAMED_MAX, ActivityApi, named_queues
 from distribution_manager.admin.monitoring.availability_counts import shown_verdict
 from distribution_manager.admin.monitoring.consumers_api import ConsumersApi
@@ -20,6 +20,7 @@ from distribution_manager.admin.route_dispatch import Call, RefusalError, handle
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.queue_config.pause_attributes import pause_of
 from distribution_manager.core.queue_config.queue_attributes import DEFAULTS, redrive_policy
+from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
 from distribution_manager.queues.errors import TRY_AGAIN, AttributesDifferError, InvalidQueueNameError
 from shadowq.admin import routes
 from shadowq.admin.queues import QueuesPage, QueuesQuery, QueueSummary
@@ -27,6 +28,7 @@ from shadowq.admin.route import Named
 from shadowq.admin.traffic import Contents
 from shadowq.protocol.errors import ProtocolError, RejectedError
 from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX
+from shadowq.protocol.topics import TOPIC_PREFIX, is_topic
 
 
 class QueuesApi(Handlers):
@@ -38,12 +40,15 @@ class QueuesApi(Handlers):
     @handles(routes.QUEUES)
     async def _page(self, call: Call[QueuesQuery]) -> QueuesPage:
         query = call.query
-        directory = self._core.directory
         part, start = query.get("search", "").lower(), query.get("page", 0) * NAMED_MAX
-        names = named_queues(query["queues"]) if "queues" in query else directory.names
+        names, topics = self._core.directory.names, self._topic_places()
+        if "queues" in query:
+            names = named_queues(query["queues"])
+        else:
+            names = names[topics] if query.get("topics") else names[: topics.start] + names[topics.stop :]
         if part:
-            names = [name for name in names if part in name.lower()]
-        if not query.get("troubles"):
+            names = [name for name in names if part in name.removeprefix(TOPIC_PREFIX).lower()]
+        if not query.get("troubles") or query.get("topics"):
             return {"queues": await self._rows(self._existing(names[start : start + NAMED_MAX])), "matches": len(names)}
         troubles = await self._consumers.troubles([])
         first = dict.fromkeys(flow["name"] for flow in troubles["queues"] if not part and "queues" not in query)
@@ -96,6 +101,9 @@ class QueuesApi(Handlers):
             "attributes": {name: queue.attributes.get(name, default) for name, default in DEFAULTS.items()},
             "pause": pause_of(queue.attributes, self._queues.unix_ms),
         }
+        if is_topic(queue.name):
+            row["attributes"], row["subscriptions"] = {}, len(subscriptions_of(queue.attributes))
+            row["missing_subscribers"] = self._missing_subscribers(queue)
         if held is not None:
             row["owner"], row["depth"] = held["owner"], held["depth"]
             row["in_flight"], row["oldest_s"] = held["in_flight"], held["oldest_s"]
@@ -108,6 +116,7 @@ class QueuesApi(Handlers):
             new = routes.CREATE_QUEUE.decode_body(call.body)
             attributes = new.attributes | ({"FifoQueue": "true"} if name.endswith(".fifo") else {})
             if new.dead_letter_queue:
+                refuse_topic(new.dead_letter_queue)
                 target = self._queues.access.queue_arn(new.dead_letter_queue)
                 policy = {"deadLetterTargetArn": target, "maxReceiveCount": new.receives_max}
                 attributes["RedrivePolicy"] = msgspec.json.encode(policy).decode()

@@ -27,11 +27,11 @@ class ShardsApi(Handlers):
     @handles(routes.SET_SHARDS, _ERRORS)
     async def _set(self, call: Call[SetShardsQuery]) -> QueueShards:
         changes = {name: str(call.query.get(name)) for name in SHARD_ATTRIBUTES if name in call.query}
-        await self._queues.change_queue(await self._queues.existing_queue(call.query["queue"]), INTERNAL, changes)
+        await self._queues.change_queue(await self._only_queue(call.query["queue"]), INTERNAL, changes)
         return await self._shards(call.query["queue"])
 
     async def _shards(self, name: str) -> QueueShards:
-        queue = await self._queues.existing_queue(name)
+        queue = await self._only_queue(name)
         rows = await asyncio.gather(*(self._row(queue, number) for number in range(queue.shards)))
         attributes = {SHARDS: "1"} | {one: text for one, text in queue.attributes.items() if one in SHARD_ATTRIBUTES}
         return {"queue": name, "attributes": attributes, "shards": rows}

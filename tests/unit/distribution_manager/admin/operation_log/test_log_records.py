@@ -22,6 +22,7 @@ from shadowq.protocol.commands import (
     Entry,
     Export,
     Forget,
+    Heading,
     Items,
     ListBars,
     Note,
@@ -29,9 +30,12 @@ from shadowq.protocol.commands import (
     Open,
     Operation,
     OutboxMessage,
+    Publish,
+    Published,
     Purge,
     Recall,
     Receive,
+    Recipient,
     Recur,
     Redrive,
     Redriven,
@@ -107,6 +111,14 @@ def test_a_record_has_key_region_time_epoch_and_result() -> None:
     assert (record["time"], record["result"]) == ("2023-11-14T22:13:20.123Z", "ok")
 
 
+def test_a_publish_names_its_recipients_and_hides_its_subject_like_its_body() -> None:
+    command = Publish([Published("a", recipients=(Recipient("q"),), heading=Heading("arn", "hush"))])
+    (record,) = records(logged(command), fifo=False, bodies=False)
+    assert (record["operation"], record["messages"][0]["recipients"]) == ("publish", ["q"])
+    assert "hush" not in str(record)
+    assert "hush" in str(list(records(logged(command), fifo=False, bodies=True)))
+
+
 def test_every_command_has_a_name() -> None:
     assert record_of(TaskOffer([Content("a")]))["operation"] == "send"
     assert record_of(Offer([Content("a")]))["operation"] == "send"  # and no Watch is logged
@@ -114,7 +126,9 @@ def test_every_command_has_a_name() -> None:
     assert record_of(Recall(b"call", 0, 1), Sent([(0, (1, 2, 0))]))["result"] == "repeated"
     assert record_of(Recall(b"call", 2), Items([]))["result"] == "ok"
     assert {record_of(one)["operation"] for one in (ListBars(), Bars([]))} == {"copy-retries"}
-    assert {Bars, Forget, ListBars, Offer, Recall, TaskOffer, Watch, *map(type, COMMANDS)} == set(Command.__args__)  # type: ignore[attr-defined]
+    assert {Bars, Forget, ListBars, Offer, Publish, Recall, TaskOffer, Watch, *map(type, COMMANDS)} == set(
+        Command.__args__
+    )  # type: ignore[attr-defined]
     words = [record["operation"] for record in records(logged(*COMMANDS), fifo=False, bodies=False)]
     assert words == [
         "takeover",
