@@ -11,15 +11,17 @@ import { Nodes } from "./pages/nodes.js";
 import { Queue } from "./pages/queue.js";
 import { Queues } from "./pages/queues.js";
 import { Regions } from "./pages/regions.js";
+import { Topic, Topics } from "./pages/topics.js";
 import { Overlays, closeDialog, useSubmit } from "./parts/dialogs.js";
-import { Badge, Field, Icon, Problem } from "./parts/elements.js";
+import { Badge, Field, Icon, Problem, TOPIC_PREFIX } from "./parts/elements.js";
 import {
-  ArrowLeftRight, Globe, KeyRound, Layers, LogOut, Server, ShieldCheck, SunMoon, html, render, useErrorBoundary,
+  ArrowLeftRight, Globe, KeyRound, Layers, LogOut, Send, Server, ShieldCheck, SunMoon, html, render, useErrorBoundary,
   useLayoutEffect, useState,
 } from "./vendor/libraries.js";
 
 const SECTIONS = [
   { path: "queues", title: "Queues", icon: Layers, all: Queues, one: Queue },
+  { path: "topics", title: "Topics", icon: Send, all: Topics, one: Topic },
   { path: "regions", title: "Regions", icon: Globe, all: Regions },
   { path: "moves", title: "Promotions & drains", icon: ArrowLeftRight, all: Moves },
   { path: "nodes", title: "Nodes", icon: Server, all: Nodes },
@@ -75,7 +77,7 @@ function Guarded({ children }) {
 function Console() {
   const address = useAddress();
   const { cluster, error } = useCluster();
-  const [, path, name] = address.split("/");
+  const [, path, name] = address.replace(`#/queues/${TOPIC_PREFIX}`, "#/topics/").split("/");
   const section = SECTIONS.find((one) => one.path === path) ?? SECTIONS[0];
   const Page = (name && section.one) || section.all;
   const health = error ? { tone: "bad", text: "No manager answers: this page is out of date" } : cluster?.health;

@@ -87,7 +87,7 @@ export function Queue({ cluster, name }) {
     <${Replicas} cluster=${cluster} name=${name} sharded=${sharded} key=${sharded} />`;
 }
 
-function Replicas({ cluster, name, sharded }) {
+export function Replicas({ cluster, name, sharded }) {
   const queue = useLive("status", { queue: name }).value?.queues[0];
   const rows = queue?.shards.flatMap((shard, index) => shard.replicas.map((replica) => ({
     ...replica,

@@ -5,7 +5,9 @@ import { may, post } from "../api.js";
 import { counted, duration, number, rate, sum } from "../format.js";
 import { useActivity, useLive } from "../live.js";
 import { FormDialog, openDialog } from "../parts/dialogs.js";
-import { Facts, Field, Heading, Icon, Pager, Problem, queueLink, stateBadge, toneOf } from "../parts/elements.js";
+import {
+  Facts, Field, Heading, Icon, Pager, Problem, isTopic, queueLink, stateBadge, toneOf,
+} from "../parts/elements.js";
 import { PAGE_ROWS, Table } from "../parts/table.js";
 import { Plus, html, useRef, useState } from "../vendor/libraries.js";
 
@@ -21,7 +23,8 @@ export const ratesOf = (activity, name) => activity?.queues.find((queue) => queu
 export const oldest = (queue) => duration(queue?.depth ? queue.oldest_s : null);
 
 function ranked(activity, measure) {
-  const queues = (activity?.queues ?? []).filter(measure).sort((one, other) => measure(other) - measure(one));
+  const queues = (activity?.queues ?? []).filter((one) => !isTopic(one.name) && measure(one));
+  queues.sort((one, other) => measure(other) - measure(one));
   return queues.slice(0, PAGE_ROWS).map((queue) => queue.name);
 }
 

@@ -4,10 +4,10 @@ import { capital } from "../format.js";
 import { h, html, useEffect, useId } from "../vendor/libraries.js";
 
 const TONES = {
-  good: ["up", "passed", "kept", "ok", "available"],
+  good: ["up", "passed", "kept", "ok", "available", "subscribed"],
   warn: [
     "degraded", "draining", "without a manager", "inconclusive", "not shown", "silent", "delayed", "blocked", "full",
-    "unknown", "behind", "paused", "no-consumer",
+    "unknown", "behind", "paused", "no-consumer", "stuck", "missing-queue",
   ],
   bad: ["unreachable", "quarantined", "failed", "broken", "refused", "unavailable", "failing", "never-deleted"],
   info: ["running", "in-flight"],
@@ -19,7 +19,12 @@ export const Icon = ({ of }) => html`
 
 export const Badge = ({ tone, children }) => html`<span class="badge ${tone}">${children}</span>`;
 export const stateBadge = (state) => html`<${Badge} tone=${toneOf(state)}>${capital(state.replace("-", " "))}<//>`;
-export const queueLink = (name) => html`<a href="#/queues/${encodeURIComponent(name)}" title=${name}>${name}</a>`;
+export const TOPIC_PREFIX = "topic:";
+export const isTopic = (name) => name.startsWith(TOPIC_PREFIX);
+const link = (path, name, text) => html`<a href="#/${path}/${encodeURIComponent(name)}" title=${text}>${text}</a>`;
+const bare = (name) => name.slice(TOPIC_PREFIX.length);
+export const topicLink = (name) => link("topics", bare(name), bare(name));
+export const queueLink = (name) => (isTopic(name) ? link("topics", bare(name), name) : link("queues", name, name));
 export const Problem = ({ error }) => error && html`<p class="note bad" role="alert">${capital(error.message)}</p>`;
 export const Verdict = ({ of }) => of && of.state !== "available" && html`
   <p class="note ${toneOf(of.state)}" role="alert">${capital(of.state)}: ${of.reason}. ${of.advice}</p>`;
