@@ -84,7 +84,8 @@ class Book:
         self.stays: dict[MessageId, Stay] = defaultdict(Stay)
         self.accepted: dict[tuple[str, int], OutboxMessage] = {}
         """By (source, number)."""
-        self.settled = 0
+        self.settled: dict[str, int] = {}
+        """The last number that each target is known to have. "": every target, as before version 5."""
         self.without_policy_seq = 0
         """The last entry in which a missed deadline dropped a task."""
         self.moved_to: set[str] = set()
@@ -131,7 +132,8 @@ class Book:
                 self.moved_to.add(command.target)
                 self.moves_returned |= not command.target
             case commands.Settle():
-                self.settled = max(self.settled, command.through)
+                for target, through in (command.lanes or {"": command.through}).items():
+                    self.settled[target] = max(self.settled.get(target, 0), through)
                 self.moves_returned |= bool(command.instead) and command.missing in self.moved_to
             case commands.Configure(settings) if settings.version >= self._settings.version:
                 self._settings = settings
@@ -207,14 +209,14 @@ class Travels:
         self._findings: dict[str, str] = {}
         """The first of each check."""
         self._books: dict[ShardKey, Book] = {}
-        inherited: dict[ShardKey, int] = {}
+        inherited: dict[ShardKey, dict[str, int]] = {}
         for shard in lives:
             book = self._books[shard] = Book(self._findings_of(shard))
             origin = origins.get(shard, Origin(shard, 0, {}))
             ids = {key: identity for (where, key), identity in found.items() if where == origin.shard}
             for applied in log_of(origin.shard)[: origin.end_seq]:
                 book.enter(applied, ids, origin.twins)
-            inherited[shard] = book.settled
+            inherited[shard] = dict(book.settled)
             for applied in log_of(shard):
                 if applied.entry.seq > origin.end_seq:
                     book.enter(applied, ids, {})
@@ -226,8 +228,8 @@ class Travels:
 
         return report
 
-    def _enter_departures(self, inherited: Mapping[ShardKey, int]) -> None:
-        """``inherited``: the last number that each restored shard's origin had settled."""
+    def _enter_departures(self, inherited: Mapping[ShardKey, Mapping[str, int]]) -> None:
+        """``inherited``: what each restored shard's origin had settled."""
         for target, book in self._books.items():
             for (source, number), message in book.accepted.items():
                 kind = "copies and notices" if message.copy else "redriven messages" if message.redriven else ""
@@ -236,7 +238,8 @@ class Travels:
                     continue  # an operator's copy, or the past of a restored queue
                 self._depart(source, Departure(message, target))
                 for shard, origin in self._origins.items():
-                    if origin.shard == source and number <= inherited[shard] and target not in origin.twins:
+                    settled = max(inherited[shard].get(lane, 0) for lane in ("", message.target))
+                    if origin.shard == source and number <= settled and target not in origin.twins:
                         self._depart(shard, Departure(message, target))
         self.happened["restored queues"] = len(self._origins)
         self.happened["deleted queues"] = sum(life.deleted for life in self._lives.values())
