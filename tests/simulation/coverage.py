@@ -34,6 +34,8 @@ PATHS = {
     "a client's retry finds its first attempt": COMMON,
     "a message is delivered again": COMMON,
     "a receive meets a pause": RARE,
+    "a publish goes by an outdated record": RARE,
+    "a copy goes to its fallback": RARE,
     "all nodes lose power": RARE,
     "a stored copy is damaged": RARE,
     "etcd or a disk is restored": COMMON,
@@ -68,6 +70,8 @@ class Coverage:
             "a client's retry finds its first attempt": sum(op.sent[0].message_id[:2] != op.id for op in sends),
             "a message is delivered again": sum(one.delivery > 1 for op in history.ops for one in op.got),
             "a receive meets a pause": len(world.pauser.paused_receives()) if world.pauser else 0,
+            "a publish goes by an outdated record": counts["outdated publishes"],
+            "a copy goes to its fallback": counts["copies for fallbacks"],
             "a stored copy is damaged": counts["bit_rot"] + counts["node_damage"],
             "etcd or a disk is restored": counts["etcd_restore"] + counts["disk_set_back"],
             "an asynchronous queue loses sends": counts["messages lost"],
@@ -76,7 +80,7 @@ class Coverage:
     def checks(self) -> dict[str, bool]:
         """Whether each check that some runs lack was on. All others always are."""
         world, plan, history = self._world, self._world.plan, self._world.history
-        is_plain = plan.tasks is None and plan.flows is None
+        is_plain = not plan.is_judged_by_logs
         is_cleared = history.of("purge") or history.of("drop") or any(one.retention_ms for one in history.queues)
         calm_kinds = {one.kind for one in plan.faults if plan.promises_success}
         return {

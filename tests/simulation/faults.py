@@ -89,8 +89,8 @@ class Faults(OutageFaults, ShardFaults):
         if set_ms := sum(step_ms for _, step_ms in self.world.history.clock_steps):
             self.world.history.clock_steps.append((self.world.loop.now_us, -set_ms))
 
-    def _node(self, random: Random) -> NodeProcess:
-        return random.choice(self.world.node_list)
+    def _node(self, random: Random, regions: tuple[str, ...] = ()) -> NodeProcess:
+        return random.choice([node for node in self.world.node_list if not regions or node.region in regions])
 
     def _manager(self, random: Random) -> ManagerProcess:
         return random.choice(self.world.manager_list)
@@ -99,7 +99,7 @@ class Faults(OutageFaults, ShardFaults):
         flood(self.world, random, fault.lasts_us)
 
     def _node_down(self, random: Random, fault: Fault) -> Callable[[], None] | bool:
-        node = self._node(random)
+        node = self._node(random, fault.regions)
         if not node.alive:
             return False
         node.crash()
@@ -132,7 +132,7 @@ class Faults(OutageFaults, ShardFaults):
         return self._restart(node)
 
     def _node_pause(self, random: Random, fault: Fault) -> Callable[[], None] | bool:
-        return self._pause(self._node(random))
+        return self._pause(self._node(random, fault.regions))
 
     def _manager_pause(self, random: Random, fault: Fault) -> Callable[[], None] | bool:
         return self._pause(self._manager(random))

@@ -24,6 +24,7 @@ from tests.simulation.pause_mutations import PAUSE_MUTATIONS
 from tests.simulation.retry_mutations import RETRY_MUTATIONS
 from tests.simulation.shards.mutations import SHARD_MUTATIONS
 from tests.simulation.tasks.mutations import TASK_MUTATIONS
+from tests.simulation.topics.mutations import TOPIC_MUTATIONS
 
 ROOT = Path(__file__).parents[2]
 
@@ -592,6 +593,7 @@ MUTATIONS = (
     *PAUSE_MUTATIONS,
     *ASYNC_MUTATIONS,
     *FLOW_MUTATIONS,
+    *TOPIC_MUTATIONS,
     Mutation(
         "mixed-tasks: a full shard evicts tasks in flight",
         f"{NODE}/machine/size_limits.py",

@@ -32,6 +32,7 @@ from tests.simulation.tasks.queues import (
     draw_workflow_tasks,
     for_shards,
 )
+from tests.simulation.topics.queues import HIGH_THROUGHPUT, TopicPlan, draw_topic_queues, draw_topics
 
 NODE_KINDS = ("node_crash", "node_pause", "node_corrupt", "node_slow_disk")
 MANAGER_KINDS = ("manager_crash", "manager_pause")
@@ -89,11 +90,13 @@ SHARD_PROFILES = {"shards": ("all", "all", "restored"), "calm-shards": ("moves",
 """Each has the faults of one of these other profiles."""
 SIZES = {"MaxMessagesPerShard": ("5", "5", "15"), "MaxBytesPerShard": ("30", "60", "200")}
 """Smaller than clients could set them."""
-HIGH_THROUGHPUT = {"DeduplicationScope": "messageGroup", "FifoThroughputLimit": "perMessageGroupId"}
 MIXTURES = (("shards",), ("size",), ("shards", "size"), ("async",), ("shards", "async"))
 """The first three are also for FIFO queues."""
 TASKS_LOAD_US = 15 * SECOND
 FLOWS_LOAD_US = 12 * SECOND
+TOPICS_LOAD_US, STUCK_US = 14 * SECOND, 10 * SECOND
+CALM_TOPICS_EVERY = 4
+"""Of so many seeds with topics, one has no fault but a stuck subscriber."""
 SINGLE_EVERY_US = 20 * SECOND
 ASYNC_PROFILES = {"async": ("all", "healing", "tails", "shards"), "calm-async": ("moves", "calm-shards")}
 """Each has the faults of one of these other profiles, and its standard queues are asynchronous."""
@@ -198,6 +201,7 @@ class Plan(msgspec.Struct):
     """Nodes have the store of production: see file_store.py."""
     balance_after_ms: int = BALANCE_AFTER_MS_DEFAULT
     flows: FlowPlan | None = None
+    topics: TopicPlan | None = None
     visible_ms_min: int = 0
     """A manager rightly fails a receive whose visibility timeout ends on its way, again and again. So where no
     operation may fail, clients ask for no less than this."""
@@ -206,13 +210,18 @@ class Plan(msgspec.Struct):
     connections_max: float = inf
     """Of each manager. It bounds the calls that wait for a full path."""
 
+    @property
+    def is_judged_by_logs(self) -> bool:
+        """Whether its checkers read the committed logs, and not the clients' history alone."""
+        return bool(self.tasks or self.flows or self.topics)
+
 
 def make_plan(seed: int, profile: str = "all") -> Plan:
     plan = _plan(seed, profile)
     if profile == "tasks" and seed % 4 in {0, 3}:  # this leaves out the older seeds of seeds.txt
         plan = _with_workflows(plan, Random(f"workflows {seed}"))
     if profile == "swarm" and seed >= PAUSES_SEED_MIN and Random(f"pauses {seed}").random() < PAUSES_CHANCE:
-        plan.pauses = plan.flows is None
+        plan.pauses = plan.flows is None and plan.topics is None
     if plan.promises_success:
         plan.visible_ms_min = _receive_ms(plan)
     stored = Random(f"stored {seed} {profile}")
@@ -232,15 +241,19 @@ def _before_last_upgrade(plan: Plan, random: Random) -> Plan:
     deletes_targets = plan.flows is not None and "drop" in plan.flows.acts  # version 2 has no rule for that
     draw = random.random()
     is_later = plan.seed > TESTED_SEED_MAX and LATER_VERSION_DRAWS[0] < draw < LATER_VERSION_DRAWS[1]
-    if plan.version < NEWEST or not (is_later or (draw <= 0.25 and not deletes_targets)):
+    if plan.version < NEWEST or plan.topics or not (is_later or (draw <= 0.25 and not deletes_targets)):
         return plan
     finish = Fault(random.randrange(plan.load_us), "finish_upgrade", 0, random.getrandbits(32))
     version = random.randrange(4, NEWEST) if is_later else random.randrange(2, 4)
     return msgspec.structs.replace(plan, version=version, faults=sorted([*plan.faults, finish], key=_order))
 
 
-def _plan(seed: int, profile: str) -> Plan:  # noqa: PLR0911 (one case each)
+def _plan(seed: int, profile: str) -> Plan:  # noqa: PLR0911, PLR0912 (one case each)
     random = Random(f"plan {seed} {profile}")
+    is_calm = not seed % CALM_TOPICS_EVERY
+    if profile == "topics" or (profile == "swarm" and is_calm and swarm.has_topics(seed)):
+        plan = _with_topics(_plan(seed, "none" if is_calm else "all"), random, is_calm=is_calm)
+        return _with_topic_faults(plan, random)
     if profile == "swarm":
         return _swarm(_basic_plan(seed, profile, random), random)
     if profile in ASYNC_PROFILES:
@@ -359,6 +372,8 @@ def _basic_plan(seed: int, profile: str, random: Random) -> Plan:
 def _swarm(plan: Plan, random: Random) -> Plan:
     """Adds a subset of the features. A subset of all faults then replaces those that the features bring along."""
     features = swarm.draw_features(random)
+    if swarm.has_topics(plan.seed):
+        features = ["topics", *(one for one in features if one in {"files", "members"})]
     kinds = swarm.draw_kinds(random, features)
     plan.managers = dict(sorted(random.sample(sorted(plan.managers.items()), min(len(plan.managers), 3))))
     plan.load_us, plan.think_us = min(plan.load_us, 22 * SECOND), max(plan.think_us, 150 * MS)
@@ -368,6 +383,7 @@ def _swarm(plan: Plan, random: Random) -> Plan:
         plan = _with_feature(plan, feature, random)
     if swarm.LOSING_KINDS.intersection(kinds):
         plan.weights["recreate"] = 0
+        plan.topics = plan.topics and msgspec.structs.replace(plan.topics, drops=False)
     if {"clock_stop", "clocks_set", "disk_set_back"}.intersection(kinds):  # version 1 does not survive them
         plan.version = NEWEST
     if {"clock_stop", "clocks_set"}.intersection(kinds):
@@ -390,6 +406,7 @@ def _swarm(plan: Plan, random: Random) -> Plan:
     if plan.asynchronous:
         faults += [Fault(*fault) for fault in swarm.draw_resets(Random(f"resets {plan.seed}"), plan.load_us)]
     plan = msgspec.structs.replace(plan, faults=sorted([*upgrades, *faults], key=_order))
+    plan = _with_topic_faults(plan, random)
     rots = plan.files and plan.seed % 4 in {1, 2} and swarm.COPY_TAKING_KINDS.isdisjoint(kinds)
     return _with_bit_rot(plan, Random(f"bit rot {plan.seed}")) if rots else plan
 
@@ -405,6 +422,7 @@ def _with_feature(plan: Plan, feature: str, random: Random) -> Plan:
         plan.etcd_leader = random.choice(plan.regions)
     changes = {
         "mixed-tasks": _with_mixed_tasks,
+        "topics": _with_topics,
         "shards": _with_shards,
         "async": _asynchronous,
         "deep": _deepen,
@@ -667,6 +685,44 @@ def _with_flows(plan: Plan, profile: str, random: Random) -> Plan:
         timeouts_us=(3 * SECOND,),
     )
     return _with_payloads(plan, random) if flows.large else plan
+
+
+def _with_topics(plan: Plan, random: Random, *, is_calm: bool = False) -> Plan:
+    """The same cluster with a topic and its subscribers. Many seeds keep only some faults."""
+    topics = draw_topics(random, plan.regions, is_calm=is_calm)
+    share, unwanted = random.choice((0.15, 0.4, 1)), {"finish_upgrade", *(swarm.LOSING_KINDS if topics.drops else ())}
+    faults = [fault for fault in plan.faults if fault.kind not in unwanted and fault.at_us < TOPICS_LOAD_US]
+    bounds = {} if is_calm else plan.bounds | {"window_ms": 300_000}  # deduplication has to outlast the retries
+    return msgspec.structs.replace(
+        plan,
+        topics=topics,
+        shards=topics.sharded,
+        version=NEWEST,
+        promises_success=False,
+        queues=draw_topic_queues(random, topics),
+        bounds=bounds | {"copies_per_delivery": random.choice((30 if is_calm else 5, 1_000))},
+        weights={"send": 5, "receive": 3, "delete": 3, "recreate": 0},
+        faults=[fault for fault in faults if random.random() < share],
+        hiccups=0.0 if is_calm else plan.hiccups,
+        chunk_bytes=max(plan.chunk_bytes, 2_000),
+        clients=4,
+        think_us=200 * MS,
+        latency_us=_near(plan),
+        load_us=TOPICS_LOAD_US,
+        timeouts_us=(SECOND, 3 * SECOND),
+    )
+
+
+def _with_topic_faults(plan: Plan, random: Random) -> Plan:
+    """A subscriber gets stuck, and managers fall behind the subscriptions in etcd."""
+    topics, faults = plan.topics, list(plan.faults)
+    if topics is not None and topics.stuck_regions:
+        kind, at_us = random.choice(("node_down", "node_pause")), random.randrange(plan.load_us - STUCK_US)
+        faults.append(Fault(at_us, kind, STUCK_US, random.getrandbits(32), topics.stuck_regions[:1]))
+    if topics is not None and not topics.is_calm and random.random() < 0.6:
+        times_us = range(random.randrange(SECOND), plan.load_us, 3 * SECOND)
+        faults += [Fault(at_us, "watch_gap", 2 * SECOND, random.getrandbits(32)) for at_us in times_us]
+    return msgspec.structs.replace(plan, faults=sorted(faults, key=_order))
 
 
 def _with_payloads(plan: Plan, random: Random) -> Plan:

@@ -16,6 +16,8 @@ REGIONS = (3, 3, 3, 4, 4, 4, 5, 5)
 WORKLOADS = (*9 * ("messages",), "tasks", "mixed-tasks", "repairs", "targets")
 FEATURES = {"shards": 0.2, "async": 0.15, "deep": 0.2, "bundles": 0.15, "balance": 0.1, "files": 0.05, "members": 0.35}
 """The chance of each. ``members``: etcd has a member in each region."""
+TOPICS_SEED_MIN, TOPICS_CHANCE = 315_700, 0.12
+"""Earlier seeds have no topics, so those of seeds.txt keep their plans."""
 CONGESTION_CHANCE = 0.2
 CONGESTION = {
     "flight_bytes": (1, 1, 1_500),
@@ -92,6 +94,11 @@ def draw_features(random: Random) -> list[str]:
     workload = "payloads" if random.random() < 0.02 else random.choice(WORKLOADS)
     own = () if workload == "messages" else ("shards", "async", "deep", "balance")  # the others draw their own queues
     return [workload, *(name for name, chance in FEATURES.items() if random.random() < chance and name not in own)]
+
+
+def has_topics(seed: int) -> bool:
+    """Then they replace the workload that the seed draws."""
+    return seed >= TOPICS_SEED_MIN and Random(f"topics {seed}").random() < TOPICS_CHANCE
 
 
 def draw_congestion(random: Random) -> dict[str, int]:

@@ -452,7 +452,7 @@ class WatchedMachine(Machine):
             self.applied = before
             raise ProgramFaultError
         results = super().apply(entry, wants_results=wants_results)
-        if Watch.current is not None and (Watch.current.world.plan.tasks or Watch.current.world.plan.flows):
+        if Watch.current is not None and Watch.current.world.plan.is_judged_by_logs:
             with suppress(DamagedError):
                 Watch.current.on_results(entry, [self._as_answered(Watch.current, one) for one in results])
         return results

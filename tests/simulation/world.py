@@ -54,6 +54,8 @@ from tests.simulation.shards.layouts import Layouts
 from tests.simulation.tasks.clients import Closer, TaskClient
 from tests.simulation.tasks.redrives import Redriver
 from tests.simulation.tasks.verdict import check_tasks
+from tests.simulation.topics.clients import TopicClient
+from tests.simulation.topics.topics import Topics
 from tests.simulation.verdicts import Verdicts
 from tests.simulation.watch import Watch, watching
 
@@ -132,7 +134,10 @@ class World(Chance):
         self._closer = None if plan.tasks is None else Closer(self, plan.tasks)
         self._reached: dict[str, int] = {}
         self._flows = None if plan.flows is None else Flows(self, plan.flows)
-        self.history.may_fall_short |= plan.flows is not None
+        self._topics = None if plan.topics is None else Topics(self, plan.topics)
+        self._travels = self._flows or self._topics
+        """The part that empties the queues and judges, if messages travel between queues that come and go."""
+        self.history.may_fall_short |= self._travels is not None
         self.pauser = Pauser(self) if plan.pauses else None
         self._layouts = Layouts(self) if plan.shards else None
         self.history.may_fall_short |= plan.shards and not plan.promises_success  # a shard may be silent
@@ -258,11 +263,15 @@ class World(Chance):
             self.names, kind = [tasks.queue], partial(ShardsTaskClient if self.plan.shards else TaskClient, tasks=tasks)
         if flows is not None:
             self.names, kind = [*6 * [flows.queue], *flows.dead_letter_queues], partial(FlowClient, flows=flows)
+        if (topics := self.plan.topics) is not None:
+            self.names, kind = list(topics.subscribers), partial(TopicClient, topics=topics)
         self.client_kind = kind
         for number in range(self.plan.clients):
             kind(self, f"c{number}").start()
         if self._flows is not None:
             self._flows.operator.start()
+        if self._topics is not None:
+            self._topics.start()
         if self.pauser is not None:
             self.pauser.start()
         if tasks is not None and "redrives" in tasks.features:
@@ -272,7 +281,7 @@ class World(Chance):
         faults_ended_us = self.loop.now_us
         kind = ShardsDrainer if self.plan.shards else Drainer
         live_us = faults_ended_us + SETTLE_US
-        drainers = [] if self._flows else [kind(self, queue["name"], live_us) for queue in self.plan.queues]
+        drainers = [] if self._travels else [kind(self, queue["name"], live_us) for queue in self.plan.queues]
         for drainer in drainers:
             drainer.start()
         until_us = faults_ended_us + DRAIN_US
@@ -280,7 +289,7 @@ class World(Chance):
         while self.loop.now_us < until_us and calm < 3:
             self.loop.run(self.loop.now_us + 1 * SECOND)
             now_us = self.loop.now_us
-            drainers = self._flows.drainers(live_us) if self._flows else drainers
+            drainers = self._travels.drainers(live_us) if self._travels else drainers
             answering = all(
                 now_us - drainer.answered_us < 3 * SECOND
                 and now_us - drainer.sent_us > 1 * SECOND
@@ -320,8 +329,8 @@ class World(Chance):
                     return f"{shard}: {held.machine.messages()} messages left on {node.name}"
             if len(set(ends.values())) != 1:
                 return f"{shard}: replicas end at {ends}"
-        part = self._layouts or self._flows
-        return (part.unsettled() if part else "") or self.verdicts.unsettled()
+        parts = (part for part in (self._layouts, self._travels, self.verdicts) if part)
+        return next(filter(None, (part.unsettled() for part in parts)), "")
 
     def _wrong_set(self, shard: str, record: ShardRecord, queue: QueueMetadata) -> str:
         if len(record.replicas) != 1 + queue.shadow_factor or record.learner:
@@ -364,7 +373,7 @@ class World(Chance):
         faults |= self.watch.replica_moves
         faults |= self.owners.happened
         faults |= {"etcd_elections": self.members.elections} if self.members else {}
-        faults |= self._flows.happened if self._flows else {}
+        faults |= self._travels.happened if self._travels else {}
         faults |= self._reached
         faults |= self.losses.happened if self.losses else {}
         return Report(
@@ -386,8 +395,8 @@ class World(Chance):
         )
 
     def _check_history(self) -> list[tuple[str, str]]:
-        if self._flows is not None:
-            return self._flows.judge()
+        if self._travels is not None:
+            return self._travels.judge()
         if self._closer is None:
             return check_all(self.history)
         queues = self.metadata()

@@ -1,0 +1,59 @@
+"""Deliberate faults in topics and in the lanes of an outbox. See ../mutations.py."""
+
+from __future__ import annotations
+
+from tests.simulation.mutation import MANAGER, NODE, Mutation
+
+MACHINE = f"{NODE}/machine"
+LANES = f"{MANAGER}/shard/outbox_lanes.py"
+SETTLING = f"{MACHINE}/commands/settings_and_upgrade.py"
+
+
+def _fault(name: str, path: str, before: str, after: str, *also: tuple[str, str, str]) -> Mutation:
+    return Mutation(f"topics: {name}", path, before, after, "topics", also)
+
+
+TOPIC_MUTATIONS = (
+    _fault(
+        "a publish goes by an outdated record",
+        f"{MACHINE}/machine.py",
+        "if type(command) is Publish and command.version < state.queue.version:",
+        "if False:",
+    ),
+    _fault(
+        "a checkpoint lacks the cursors",
+        f"{MACHINE}/checkpoints/checkpoint.py",
+        "state.outbox.cursors = row.outbox_cursors",
+        "pass",
+    ),
+    _fault(
+        "a lane is read past an unanswered delivery",
+        LANES,
+        "self.lanes[target].retry_ms = self._read_again_ms",
+        "self.lanes[target].through = runs[target][-1].number",
+    ),
+    _fault(
+        "a copy for a fallback keeps its number",
+        SETTLING,
+        "outbox.put_again(message, fifo=False, recipients",
+        "outbox.put_again(message, fifo=False, first_received_ms=message.number, recipients",
+        (
+            f"{MANAGER}/outbox_delivery.py",
+            "Accept(read.outbox, run,",
+            "Accept(read.outbox, [msgspec.structs.replace(one, number=one.copy and one.first_received_ms or one.number)"
+            " for one in run],",
+        ),
+    ),
+    _fault(
+        "lanes are settled together",
+        SETTLING,
+        "command.lanes or dict.fromkeys(outbox.lanes, command.through)",
+        "dict.fromkeys(outbox.lanes, max(command.lanes.values(), default=command.through))",
+    ),
+    _fault(
+        "a busy lane holds up the others",
+        LANES,
+        "lane.may_have_more = self._is_busy(lane)",
+        "lane.may_have_more = any(map(self._is_busy, self.lanes.values()))",
+    ),
+)
