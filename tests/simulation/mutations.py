@@ -634,6 +634,7 @@ def copy_to(root: Path) -> None:
             "tests/cluster",
             "tests/simulation",
             "tests/scenarios",
+            "tests/unit/distribution_manager/core/test_dead_letter_targets.py",
             "tests/unit/shadow_nodes/storage/stored.py",
         ],
         cwd=ROOT,

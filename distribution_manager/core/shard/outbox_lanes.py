@@ -3,7 +3,8 @@
 Model: each target has a lane, with one delivery under way at most. The owner remembers how far each lane is delivered,
 and reads on from there. So the next delivery does not wait for the Settle, and one Settle serves many deliveries.
 Invariant: a delivery begins with the first message of its lane that the target is not known to have. So whichever
-attempts arrive, in whichever order, the target skips none.
+attempts arrive, in whichever order, the target skips none. Messages for a missing target count only once their Settle
+is committed: the next owner may lack it, and find that the queue exists again.
 """
 
 from __future__ import annotations
@@ -33,6 +34,8 @@ class Lane:
     """Whether a read has left out messages of it, so that no summary would show them as new."""
     settled_seq: int = 0
     """The entry that has its last Settle."""
+    awaits_settle: bool = False
+    """Its target was missing, and that entry is not applied yet."""
 
 
 class OutboxLanes:
@@ -76,10 +79,13 @@ class OutboxLanes:
         return min(self._settle_ms, self._read_again_ms if may_read else inf)
 
     def _is_busy(self, lane: Lane) -> bool:
-        return lane.requests > 0 or self._env.now.monotonic_ms < lane.retry_ms
+        return lane.requests > 0 or lane.awaits_settle or self._env.now.monotonic_ms < lane.retry_ms
 
     def _forget_settled(self, applied_seq: int) -> None:
         for target, lane in list(self.lanes.items()):
+            if lane.awaits_settle and lane.settled_seq <= applied_seq:
+                lane.awaits_settle = False
+                self._must_read |= lane.may_have_more
             is_needed = target in self._unsettled or lane.accepted or self._is_busy(lane)
             if lane.settled_seq <= applied_seq and not is_needed:
                 self.read_seq_min = max(self.read_seq_min, lane.settled_seq)
@@ -116,6 +122,7 @@ class OutboxLanes:
         if settle.missing:  # what the target took before it was deleted must not go to another one
             self._log_settle()
             self._log(settle)
+            lane.awaits_settle = True
             return
         self._unsettled[target] = lane.through
         for shard, seq in settle.causes:

@@ -56,4 +56,11 @@ TOPIC_MUTATIONS = (
         "lane.may_have_more = self._is_busy(lane)",
         "lane.may_have_more = any(map(self._is_busy, self.lanes.values()))",
     ),
+    Mutation(
+        "topics: a lane is read on before its new target is committed",
+        LANES,
+        "lane.awaits_settle = True",
+        "pass",
+        test="test_lanes.py",
+    ),
 )
