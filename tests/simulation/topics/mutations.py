@@ -31,6 +31,8 @@ TOPIC_MUTATIONS = (
         LANES,
         "self.lanes[target].retry_ms = self._read_again_ms",
         "self.lanes[target].through = runs[target][-1].number",
+        (LANES, "return lane.requests > 0 or ", "return "),
+        (LANES, "or lane.accepted or ", "or lane.accepted or lane.requests or "),
     ),
     _fault(
         "a copy for a fallback keeps its number",
