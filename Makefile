@@ -236,6 +236,7 @@ bench-smoke: $(BENCH_READY) ## only check that the benchmarks run; part of CI
 	$(BENCH_BIN)/python -m benchmarks.overload link-small --loads 2 --seconds 1 --smoke --or-skip
 	$(BENCH_BIN)/python -m benchmarks.fleet --systems shadowq --queues 6 --consumers 30 --rates 20 --seconds 1 \
 		--out build/fleet-smoke --or-skip
+	$(BENCH_BIN)/python -m benchmarks.topics --latency-rates 4 --cpu-rates 4 --rounds 1 --seconds 1 --or-skip
 
 bench-failover: $(BENCH_READY) ## worst latency when a region fails, against NATS and RabbitMQ; needs root (ARGS=--help)
 	@$(INSTALL) ip npm
@@ -251,6 +252,10 @@ bench-fleet: $(BENCH_READY) ## many queues and waiting consumers, against 0.4.0,
 bench-scale: $(BENCH_READY) ## what twice the managers and nodes carry under CPU quotas; needs root (ARGS=--help)
 	@$(INSTALL) ip
 	$(BENCH_BIN)/python -m benchmarks.fleet.scale $(ARGS)
+
+bench-topics: $(BENCH_READY) ## a publish's latency and CPU time, against sends; needs root (ARGS=--help)
+	@$(INSTALL) ip
+	$(BENCH_BIN)/python -m benchmarks.topics $(ARGS)
 
 bench-overload: $(BENCH_READY) ## check the promises for overload in eight mixes; needs root (ARGS=--help)
 	@$(INSTALL) ip
