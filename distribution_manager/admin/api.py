@@ -261,6 +261,7 @@ class AdminApi(Handlers):
             "shards": shards,
             "missing_dead_letter_queue": self._missing_dead_letter_queue(queue),
             "missing_subscribers": self._missing_subscribers(queue),
+            "denying_subscribers": self._denying_subscribers(queue),
             "limits": {name: queue.attributes[name] for name in LIMITS if name in queue.attributes},
             "dead_letter_queue": dead_letter_queue(queue) or None,
             "pause": pause_of(queue.attributes, self._queues.unix_ms),
@@ -299,7 +300,7 @@ class AdminApi(Handlers):
 def _trouble(queue: QueueStatus) -> frozenset[str]:
     """All that ``shadowq status`` and ``shadowq doctor`` would find wrong with a queue."""
     found = ["dead-letter queue"] if queue["missing_dead_letter_queue"] else []
-    found += ["subscriber"] if queue["missing_subscribers"] else []
+    found += ["subscriber"] if queue["missing_subscribers"] or queue["denying_subscribers"] else []
     found.append(queue["verdict"]["reason"])
     for shard in queue["shards"]:
         replicas = shard["replicas"]

@@ -13,6 +13,7 @@ from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
 from distribution_manager.core.queue_config.task_attributes import COPY_TO, subscribers_of
 from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
 from distribution_manager.driver import ManagerDriver
+from distribution_manager.queues.publishing import is_shut_out
 from distribution_manager.queues.service import QueueService
 from shadowq.admin.route import Request
 from shadowq.net.peer_http import PeerHttp
@@ -57,6 +58,10 @@ class Handlers:
     def _missing_subscribers(self, queue: QueueMetadata) -> list[str]:
         subscribers = subscribers_of(queue.attributes.get(COPY_TO, "")) or subscriptions_of(queue.attributes)
         return [one.queue for one in subscribers if one.queue not in self._core.directory.queue_ids]
+
+    def _denying_subscribers(self, topic: QueueMetadata) -> list[str]:
+        subscriptions = subscriptions_of(topic.attributes)
+        return [one.queue for one in subscriptions if is_shut_out(self._queues, topic.name, one.queue, one.consent)]
 
     def _topic_places(self) -> slice:
         """Where the topics are in the cache's sorted names."""

@@ -30,8 +30,9 @@ class QueuesQuery(TypedDict, total=False):
 class QueueSummary(TypedDict):
     """Counts that no owner or replica reports are null. ``dead_letters``: the depth of its dead-letter queue.
 
-    Only a topic has ``subscriptions`` and ``missing_subscribers``. Its ``depth`` counts messages whose copies wait,
-    and ``oldest_s`` is how long its owner has seen the first of them wait.
+    Only a topic has ``subscriptions``, ``missing_subscribers``, and ``denying_subscribers``, whose policies do not
+    allow it. Its ``depth`` counts messages whose copies wait, and ``oldest_s`` is how long its owner has seen the first
+    of them wait.
     """
 
     name: str
@@ -51,6 +52,7 @@ class QueueSummary(TypedDict):
     dead_letters: NotRequired[int | None]
     subscriptions: NotRequired[int]
     missing_subscribers: NotRequired[list[str]]
+    denying_subscribers: NotRequired[list[str]]
 
 
 class QueuesPage(TypedDict):

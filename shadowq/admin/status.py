@@ -239,6 +239,7 @@ class QueueStatus(ReplicaSetStatus):
     dead_letter_queue: NotRequired[str | None]
     missing_dead_letter_queue: NotRequired[str | None]
     missing_subscribers: NotRequired[list[str]]
+    denying_subscribers: NotRequired[list[str]]
     limits: NotRequired[dict[str, str]]
     pause: NotRequired[PauseState | None]
 

@@ -105,6 +105,10 @@ def _subscribers(before: QueueStatus, queue: QueueStatus) -> Iterator[Finding]:
             )
             remedy = "Create them again, or unsubscribe them."
         yield Finding("subscriber", queue["name"], problem, remedy)
+    if before.get("denying_subscribers") and (denying := queue.get("denying_subscribers")):
+        problem = f"subscribed queues have policies that refuse it, so they get no copies: {first_names(denying)}"
+        remedy = "Let each policy allow the topic sqs:SendMessage, or unsubscribe the queues."
+        yield Finding("subscriber-policy", queue["name"], problem, remedy)
 
 
 def _late_deletes(queue: QueueStatus, before: ReplicaStatus, now: ReplicaStatus) -> Iterator[Finding]:

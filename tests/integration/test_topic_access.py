@@ -85,6 +85,15 @@ def test_a_queues_policy_gives_and_ends_its_consent(cluster: LocalCluster, admin
     assert sorted(bodies(queue.wait_for(2))) == ["first", "last"]
 
 
+def test_doctor_names_a_queue_that_denies_its_topic(cluster: LocalCluster, admin: User, capsys) -> None:
+    topic, queue = admin.sns.create_topic(Name="unwanted")["TopicArn"], Queue(admin.sqs, name="unwilling")
+    assert admin.subscribe(topic, queue) == admin.subscribe(topic, Queue(admin.sqs)) == ""
+    queue.set(Policy=policy("Deny", {"Service": "sns.amazonaws.com"}, "sqs:*"))
+    cli.main(["doctor", "--json", f"--data={cluster.data_dir}"])
+    (finding,) = (one for one in json.loads(capsys.readouterr().out)["findings"] if one["where"] == "topic:unwanted")
+    assert finding["problem"].endswith("get no copies: unwilling")
+
+
 def test_a_dead_letter_queue_is_no_way_around_a_right(cluster: LocalCluster, admin: User) -> None:
     topic, gone, dead = admin.sns.create_topic(Name="secret")["TopicArn"], Queue(admin.sqs), Queue(admin.sqs)
     assert admin.subscribe(topic, gone) == ""

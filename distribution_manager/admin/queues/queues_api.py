@@ -104,6 +104,7 @@ class QueuesApi(Handlers):
         if is_topic(queue.name):
             row["attributes"], row["subscriptions"] = {}, len(subscriptions_of(queue.attributes))
             row["missing_subscribers"] = self._missing_subscribers(queue)
+            row["denying_subscribers"] = self._denying_subscribers(queue)
         if held is not None:
             row["owner"], row["depth"] = held["owner"], held["depth"]
             row["in_flight"], row["oldest_s"] = held["in_flight"], held["oldest_s"]

@@ -23,7 +23,8 @@ const isStuck = (topic) => topic.depth > 0 && topic.oldest_s >= STUCK_S;
 function state(topic) {
   const availability = topic.verdict?.state ?? "unknown";
   if (availability === "unavailable") return availability;
-  return isStuck(topic) ? "stuck" : topic.missing_subscribers.length ? "missing-queue" : availability;
+  if (isStuck(topic)) return "stuck";
+  return topic.missing_subscribers.length ? "missing-queue" : topic.denying_subscribers.length ? "denied" : availability;
 }
 
 export function Topics({ cluster }) {
@@ -106,7 +107,8 @@ function Subscriptions({ topic, subscriptions }) {
   const rows = subscriptions && [...subscriptions, ...others.map((queue) => ({ queue }))].map((row) => ({
     ...row,
     waiting: newest && (lanes.get(row.queue)?.messages ?? 0),
-    state: topic.missing_subscribers.includes(row.queue) ? "missing-queue" : stateOf(row),
+    state: topic.missing_subscribers.includes(row.queue) ? "missing-queue"
+      : topic.denying_subscribers.includes(row.queue) ? "denied" : stateOf(row),
   }));
   const filter = (text, { filters_body, raw }) => (text
     ? html`${filters_body ? "Body: " : "Attributes: "}<code>${text}</code>`

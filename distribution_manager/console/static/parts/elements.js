@@ -7,7 +7,7 @@ const TONES = {
   good: ["up", "passed", "kept", "ok", "available", "subscribed"],
   warn: [
     "degraded", "draining", "without a manager", "inconclusive", "not shown", "silent", "delayed", "blocked", "full",
-    "unknown", "behind", "paused", "no-consumer", "stuck", "missing-queue",
+    "unknown", "behind", "paused", "no-consumer", "stuck", "missing-queue", "denied",
   ],
   bad: ["unreachable", "quarantined", "failed", "broken", "refused", "unavailable", "failing", "never-deleted"],
   info: ["running", "in-flight"],
