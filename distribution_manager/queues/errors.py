@@ -83,6 +83,7 @@ class InvalidAttributeError(RejectedError):
     def __init__(self, name: str, reason: str = "") -> None:
         because = f" Reason: {reason}" if reason else ""
         super().__init__(f"Invalid value for the parameter {excerpt(name)}.{because}" if name else reason)
+        self.name, self.reason = name, reason
 
 
 class InvalidRedriveError(RejectedError):
@@ -98,6 +99,10 @@ class TooManyStatementsError(RejectedError):
 
 class InvalidTagError(RejectedError):
     """A tag is invalid, or there are too many."""
+
+
+class TooManyTagsError(InvalidTagError):
+    """SNS has a code of its own for this."""
 
 
 class NoSuchSubscriptionError(RejectedError):

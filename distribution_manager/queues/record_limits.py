@@ -11,6 +11,7 @@ from distribution_manager.core.queue_config.schedule_attributes import SCHEDULE_
 from distribution_manager.queues.errors import InvalidAttributeError
 from distribution_manager.queues.tags import check_tag_count
 from distribution_manager.queues.task_attribute_validation import SCHEDULES_MAX
+from shadowq.protocol.topics import is_topic
 
 RECORD_BYTES_MAX = 512 * 1024
 """Every manager holds the record, and the queue's log has each version of it."""
@@ -27,9 +28,8 @@ def check_growth(before: QueueMetadata | None, after: QueueMetadata) -> None:
         raise InvalidAttributeError("", f"A queue has at most {SCHEDULES_MAX} schedules, not {schedules}.")
     size = len(encode_record(after))
     if size > RECORD_BYTES_MAX and (before is None or size > len(encode_record(before)) + SMALL_CHANGE_BYTES):
-        raise InvalidAttributeError(
-            "", f"A queue's attributes and tags have at most {RECORD_BYTES_MAX} bytes together, not {size}."
-        )
+        parts = "A topic's attributes, subscriptions" if is_topic(after.name) else "A queue's attributes"
+        raise InvalidAttributeError("", f"{parts} and tags have at most {RECORD_BYTES_MAX} bytes together, not {size}.")
 
 
 def _schedules(queue: QueueMetadata) -> int:

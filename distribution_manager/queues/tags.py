@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping
 from distribution_manager.core.queue_config import queue_attributes as meaning
 from distribution_manager.core.queue_config.pause_attributes import PAUSE_SETTINGS, PAUSED
 from distribution_manager.queues.attribute_validation import check_attributes
-from distribution_manager.queues.errors import InvalidAttributeError, InvalidTagError
+from distribution_manager.queues.errors import InvalidAttributeError, InvalidTagError, TooManyTagsError
 from distribution_manager.queues.text_validation import find_invalid_character
 from shadowq.text.quoting import excerpt
 
@@ -28,7 +28,7 @@ def is_own_tag(key: str) -> bool:
 
 def check_tag_count(count: int) -> None:
     if count > TAGS_MAX:
-        raise InvalidTagError(f"Too many tags added: {count}. Maximum allowed is {TAGS_MAX}.")
+        raise TooManyTagsError(f"Too many tags added: {count}. Maximum allowed is {TAGS_MAX}.")
 
 
 def check_tags(tags: Mapping[str, str]) -> None:

@@ -117,7 +117,10 @@ class TopicService:
         return await self._queues.create_checked(name, attributes, tags, asker, invocation)
 
     async def fence(self, topic: QueueMetadata, asker: Asker, invocation: Invocation) -> None:
-        """Before a change that could undo a later one. Raises OperationRefusedError if a later attempt came first."""
+        """Stops earlier attempts of this call, so that a late one cannot undo a newer change.
+
+        Raises OperationRefusedError if a later attempt came first.
+        """
         call, attempt = invocation
         if call:
             await self._queues.execute(topic, topic.home, Recall(call, attempt or FIRST_ATTEMPT), asker[0])

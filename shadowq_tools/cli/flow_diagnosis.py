@@ -86,7 +86,7 @@ def _outbox(queue: QueueStatus, before: ReplicaStatus, now: ReplicaStatus) -> It
         problem = (
             f"{outbox['messages']} copies, completion events or dead letters {'are stuck' if stuck else 'pile up'} "
             f"on their way to {targets}. At {OUTBOX_MESSAGES_MAX}, or {OUTBOX_COPIED_BYTES_MAX >> 30} GiB, "
-            "sends may be refused"
+            f"{'publishes' if is_topic(queue['name']) else 'sends'} may be refused"
         )
         remedy = (
             "If a target is full, slow or without a quorum: shadowq why TARGET. Create a missing dead-letter queue "

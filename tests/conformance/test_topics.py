@@ -177,6 +177,22 @@ def test_a_message_arrives_raw_and_in_an_envelope(topics: TopicBench) -> None:
     assert envelope["MessageAttributes"]["bytes"] == {"Type": "Binary", "Value": "AP8="}
 
 
+def test_a_raw_copy_keeps_more_attributes_than_a_send_may_have(topics: TopicBench) -> None:
+    arn, url = topics.topic(), topics.bench.queue()
+    topics.subscribe(arn, url, **RAW)
+    attributes = {f"a{number}": {"DataType": "String", "StringValue": "x"} for number in range(100)}
+    topics.sns.publish(TopicArn=arn, Message="x", MessageAttributes=attributes)
+    assert topics.bench.received(url, MessageAttributeNames=["All"])["MessageAttributes"] == attributes
+
+
+def test_the_filters_of_a_topic_have_a_bound_together(topics: TopicBench) -> None:
+    arn, large = topics.topic(), json.dumps({"a": ["x" * 200_000]})
+    for _ in range(2):
+        topics.subscribe(arn, topics.bench.queue(), FilterPolicy=large)
+    text = refusal(topics.subscribe, arn, topics.bench.queue(), FilterPolicy=large)[2]
+    assert "A topic's attributes, subscriptions and tags have at most 524288 bytes" in text
+
+
 def test_a_batch_with_a_structure_and_a_filter(topics: TopicBench) -> None:
     arn, url = topics.topic(), topics.bench.queue()
     topics.subscribe(arn, url, FilterPolicy='{"kind": ["wanted"]}', **RAW)

@@ -194,7 +194,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
 
 
 @pytest.fixture
-def drill(cluster: LocalCluster) -> Iterator[Drill]:
+def drill(cluster: LocalCluster, tmp_path: Path) -> Iterator[Drill]:
+    """It asks for ``tmp_path``, so that the log of a proxy is still there when the drill ends."""
     faults.start_everything(cluster)
     with contextlib.ExitStack() as stack:
         yield Drill(cluster, stack)

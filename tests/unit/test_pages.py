@@ -16,6 +16,7 @@ FOREIGN = frozenset(
     {
         "_pb2.py",
         "file.py",
+        "orders.py",
         "shop.py",
         "sitecustomize.py",
         "submit.py",

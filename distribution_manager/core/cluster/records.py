@@ -346,7 +346,7 @@ class Grant(StoredRecord, frozen=True):
 
     @property
     def covered_topics(self) -> tuple[str, ...]:
-        """Without ``topics``, only full access covers them: it covers a new queue that has copies, too."""
+        """Without ``topics``, only full access covers topics. Such a key could already read any message."""
         if self.topics is None:
             return ("*",) if "*" in self.actions and "*" in self.queues else ()
         return self.topics

@@ -1,6 +1,6 @@
 """What a queue needs even if no client uses it: messages for other queues are delivered, expired ones are dropped.
 
-Since version 5, outbox_lanes.py sees to the first.
+Since version 5, outbox_lanes.py schedules the deliveries.
 """
 
 from __future__ import annotations

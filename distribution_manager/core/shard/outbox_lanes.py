@@ -31,7 +31,7 @@ class Lane:
     retry_ms: int = 0
     """A delivery that has not ended by then begins again, once those are answered."""
     may_have_more: bool = False
-    """Whether a read has left out messages of it, so that no summary would show them as new."""
+    """A read has skipped this lane, so it must be read again even if no new message arrives."""
     settled_seq: int = 0
     """The entry that has its last Settle."""
     awaits_settle: bool = False
@@ -43,7 +43,7 @@ class OutboxLanes:
         self._env, self._replication, self._sequencer = env, replication, sequencer
         self.lanes: dict[str, Lane] = {}
         self.read_seq_min = 0
-        """A read from before this entry may have messages that are settled, in lanes that are forgotten."""
+        """Reads older than this entry are discarded: they may have settled messages of lanes that are forgotten."""
         self._read_below = 0
         """All messages below this number were read, apart from those of busy lanes."""
         self._must_read = False

@@ -48,18 +48,18 @@ def sns_error(cause: Exception, operation: str) -> SqsError | None:  # noqa: PLR
             return error("SubscriptionLimitExceeded", str(cause), 403)
         case refusals.CopiesWaitError():
             return error("InvalidState", str(cause))
-        case refusals.InvalidTagError() if str(cause).startswith("Too many tags"):
+        case refusals.TooManyTagsError():
             return error("TagLimitExceeded", "Could not complete request: tag quota of per resource exceeded")
         case refusals.InvalidTagError():
             return invalid(f"Tags Reason: {cause}")
         case FilterPolicyError() | AttributeValueError():
             return invalid(f"{attributes}{cause}")
-        case refusals.InvalidAttributeError() if str(cause).startswith("Invalid value for the parameter Policy."):
-            return invalid(f"{attributes}Policy Error: {str(cause).partition('Reason: ')[2]}")
+        case refusals.InvalidAttributeError(name="Policy"):
+            return invalid(f"{attributes}Policy Error: {cause.reason}")
+        case refusals.InvalidAttributeError() if cause.name:
+            return invalid(f"{cause.name} Reason: {cause.reason}" if cause.reason else cause.name)
         case refusals.InvalidAttributeError() | refusals.InvalidMessageError():
-            return invalid(
-                str(cause).removeprefix("Invalid value for the parameter ").replace(". Reason", " Reason", 1)
-            )
+            return invalid(str(cause))
     return None
 
 

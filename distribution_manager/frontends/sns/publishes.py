@@ -63,9 +63,9 @@ _NO_DEDUPLICATION_ID = RefusalReason.DEDUPLICATION_ID_MISSING.value.replace("que
 
 
 async def publish(topics: Topics, call: Call, request: Request) -> Result:
-    if request.phone_number or ":endpoint/" in request.target_arn:
-        if request.phone_number:
-            raise unsupported("PhoneNumber", "text messages")
+    if request.phone_number:
+        raise unsupported("PhoneNumber", "text messages")
+    if ":endpoint/" in request.target_arn:
         raise invalid("TargetArn Reason: No endpoint found for the target arn specified")
     publication = _prepare(call, request, "")
     topic = await topics.open(call, request.topic_arn or request.target_arn)

@@ -67,7 +67,8 @@ class Topics:
         for attribute, value in given.items():
             wanted |= attributes.stored(attribute, value, self.arn_of(name))
         topic = await self.service.create(name, wanted, tags, call.asker, call.begin_change())
-        if attributes.SIZE in wanted and attributes.SIZE not in topic.attributes:  # a queue's default is another
+        # The queue service has compared the size with a queue's default, which differs from a topic's.
+        if attributes.SIZE in wanted and attributes.SIZE not in topic.attributes:
             raise AttributesDifferError(attributes.SIZE)
         if not tags.items() <= topic.tags.items():
             raise invalid("Tags Reason: Topic already exists with different tags")

@@ -22,7 +22,7 @@ from shadowq.protocol.tasks import Status
 _decode_attributes = msgspec.msgpack.Decoder(list[tuple[str, str, Any]]).decode
 
 
-def publish(state: State, message: Message, content: Content) -> None:
+def copy_to_subscribers(state: State, message: Message, content: Content) -> None:
     """A copy keeps id, priority, delay and deadline. What refers to others stays with the original."""
     if content.task is not None:
         content = replace(content, task=replace(content.task, unique_key="", after=(), reply_to=""))

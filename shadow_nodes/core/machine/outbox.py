@@ -80,9 +80,9 @@ class Outbox:
         self.cursors: dict[str, int] = {}
         """How far each target has got among the messages that still wait for others. Rows never change."""
         self._lanes_left: dict[int, int] = {}
-        """For each message that has recipients."""
+        """For each message with recipients, how many lanes still hold it."""
         self.copied_bytes = 0
-        """The size of those."""
+        """The total size of the messages that wait for subscribers."""
         self.first = self.next = self.checkpoint_first = first
         self.checkpoint_next = first
         """The store has the messages below this number, as they are now."""
@@ -227,7 +227,7 @@ class Outbox:
     def fronts(self, after: Mapping[str, int]) -> Iterator[tuple[str, OutboxMessage]]:
         """(target, message) for each lane, behind its number in ``after``. A long lane comes last, and delays no other.
 
-        A bridge fetches its own.
+        A bridge's lane is skipped, because the bridge fetches its messages itself.
         """
         for target, lane in sorted(self.lanes.items(), key=lambda item: len(item[1])):
             if target != OUTSIDE and (known := after.get(target, 0)) < lane[-1]:

@@ -58,6 +58,8 @@ def issuer(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalIssuer]:
 def cluster(issuer: LocalIssuer, tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     data, roles = tmp_path_factory.mktemp("roles"), issuer.roles()
     roles["roles"] += issuer.roles(name="brief", session_s=BRIEF_S)["roles"]
+    grants = [{"actions": ["CreateTopic", "Publish"], "topics": ["invoices*"]}]
+    roles["roles"] += issuer.roles(name="herald", grants=grants)["roles"]
     (data / "roles.json").write_text(json.dumps(roles))
     with LocalCluster(data, regions=["a", "b", "c"], port=0, commands=WithRoles()) as cluster:
         yield cluster
@@ -139,6 +141,18 @@ def test_grants_and_policies_hold_in_another_region(cluster: LocalCluster, issue
     SigV4QueryAuth(key, "sqs", "us-east-1").add_auth(presigned)
     with urlopen(presigned.url) as answer:
         assert b"<MessageId>" in answer.read()
+
+
+def test_a_role_is_limited_to_its_topics_and_actions(cluster: LocalCluster, issuer: LocalIssuer) -> None:
+    url, herald = cluster.endpoints["c"], ROLE_ARN.replace("billing", "herald")
+    wait_for(cluster.is_upgraded, WAIT_S)
+    with connect("sns", url, assume(url, issuer.token(), RoleArn=herald)) as sns:
+        topic = sns.create_topic(Name="invoices")["TopicArn"]
+        assert sns.publish(TopicArn=topic, Message="paid")["MessageId"]
+        denials = refusal(sns.create_topic, Name="other"), refusal(sns.delete_topic, TopicArn=topic)
+        assert denials == ("AuthorizationError",) * 2
+    with connect("sns", url, assume(url, issuer.token())) as sns:
+        assert refusal(sns.publish, TopicArn=topic, Message="by a role for queues") == "AuthorizationError"
 
 
 def test_sdks_go_on_through_a_renewal_and_the_loss_of_a_region_and_the_issuer(

@@ -114,7 +114,7 @@ def _add(state: State, content: Content, message_id: tuple[int, int, int], batch
     delivery = _first_delivery(state, content) if settings.delay_ms or content.delay_ms else FRESH
     message = state.table.make(content, message_id, state.now_ms, None, delivery)
     if settings.subscribers and state.version >= versions.TASKS:
-        fan_out.publish(state, message, content)
+        fan_out.copy_to_subscribers(state, message, content)
         if not settings.keeps_originals:
             state.table.drop(message)
             return message.key
