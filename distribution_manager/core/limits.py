@@ -257,7 +257,7 @@ COPIES_PER_DELIVERY_MAX = 1_000
 OUTBOX_MESSAGES_MAX = 100_000
 OUTBOX_COPIED_BYTES_MAX = 1_024 * MIB
 """With so many messages in its outbox, or so many bytes that wait for subscribers, such a queue refuses sends. Contents
-wait on disk, but each message takes about 1.3 KB of its replicas' memory."""
+wait on disk, but each message takes 1.3 to 2 KB of its replicas' memory."""
 DEPENDENCY_WEIGHT_BYTES = 1_024
 """A dependency has few bytes, but is much work for replicas. In entries, and under way, it counts as so many."""
 SCHEDULE_CHECK_MS = 10_000

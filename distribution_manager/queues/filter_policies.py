@@ -15,7 +15,7 @@ from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
 from math import inf, nextafter, prod
 from socket import AF_INET, AF_INET6, inet_pton
 from typing import Any, NoReturn
@@ -29,7 +29,7 @@ from shadowq.text.quoting import excerpt
 POLICY_BYTES_MAX, KEYS_MAX, COMBINATIONS_MAX = 256 * 1024, 5, 150
 NUMERIC_MAX, WILDCARDS_MAX, WILDCARD_POINTS_MAX = 10**9, 3, 100
 STEPS_MAX = 2_000_000
-"""For one message and all policies together. A step takes about 25 ns."""
+"""For the messages of one call and all policies together. A step takes about 25 ns."""
 _VALUE_STEPS, _TEST_STEPS = 8, 25
 """What it costs to file a value in a field or an index, and to call a test."""
 
@@ -47,14 +47,14 @@ class FilterPolicyError(RejectedError):
 # --- messages ------------------------------------------------------------------------------------------------------
 
 
-class _Budget:
+class Budget:
     steps = 0
 
     def spend(self, steps: int) -> None:
         self.steps += steps
         if self.steps > STEPS_MAX:
             raise InvalidMessageError(
-                f"Matching this message against the topic's filter policies takes more than {STEPS_MAX} steps. "
+                f"Matching this request against the topic's filter policies takes more than {STEPS_MAX} steps. "
                 "Put fewer values into the fields that they name, or use fewer wildcards."
             )
 
@@ -62,7 +62,7 @@ class _Budget:
 class _Field:
     """All that a message has at one path. Its children stay closed until a policy names them."""
 
-    def __init__(self, found: list[Any], budget: _Budget) -> None:
+    def __init__(self, found: list[Any], budget: Budget) -> None:
         self.budget, self.spend = budget, budget.spend
         self.closed: dict[str, list[Any]] = defaultdict(list)
         self.opened: dict[str, _Field] = {}
@@ -123,10 +123,10 @@ class _Field:
 
 
 class Candidate:
-    """A message that is matched against the policies of a topic. They share its fields and its STEPS_MAX."""
+    """A message that is matched against the policies of a topic. They share its fields and its budget."""
 
-    def __init__(self, body: str, attributes: list[Attribute]) -> None:
-        self._body, self._attributes, self._budget = body, attributes, _Budget()
+    def __init__(self, body: str, attributes: list[Attribute], budget: Budget | None = None) -> None:
+        self._body, self._attributes, self._budget = body, attributes, budget or Budget()
 
     @cached_property
     def body(self) -> _Field | None:
@@ -250,9 +250,22 @@ def _has_prefix(ordered: list[str], prefix: str) -> bool:
     return place < len(ordered) and ordered[place].startswith(prefix)
 
 
+def _lacks_affix(has: Callable[[str, tuple[str, ...]], bool], affixes: tuple[str, ...], field: _Field) -> bool:
+    """Whether any value has none of these prefixes, or suffixes."""
+    if len(field.values) > len(field.texts):
+        return True
+    for text in field.texts:
+        field.spend(_VALUE_STEPS + len(affixes) * (1 + len(text) // 256))
+        if not has(text, affixes):
+            return True
+    return False
+
+
 def _has_fit(field: _Field, parts: list[str]) -> bool:
     """Most texts lack the longest part, which is quick to see. At worst, a search compares all of it at each place."""
     longest = max(parts, key=len)
+    if len(longest) > field.characters:
+        return False
     field.spend(len(field.texts) + field.characters * (4 + len(longest)) // 128)
     return any(_fits(field, text, parts) for text in field.texts if longest in text)
 
@@ -409,10 +422,9 @@ def _read_exclusion(operand: Any, points: list[int]) -> _Test:
     if operator == "equals-ignore-case":
         lowered = set(map(str.lower, texts))
         return lambda field: len(field.values) > len(field.texts) or not field.lowered <= lowered
-    if operator == "wildcard":
-        patterns = [_read_wildcard(text, points, surcharge=1) for text in texts]
-    else:
-        patterns = [[text, ""] if operator == "prefix" else ["", text] for text in texts]
+    if operator != "wildcard":
+        return partial(_lacks_affix, str.startswith if operator == "prefix" else str.endswith, tuple(texts))
+    patterns = [_read_wildcard(text, points, surcharge=1) for text in texts]
     return lambda field: (
         len(field.values) > len(field.texts)
         or not all(any(_fits(field, text, parts) for parts in patterns) for text in field.texts)

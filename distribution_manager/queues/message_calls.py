@@ -639,12 +639,11 @@ class MessageCalls(QueueFinder):
         )
 
     async def send_once(self, queue: QueueMetadata, content: Content, identity: tuple[int, int, int]) -> None:
-        """Sends a message with this id, unless that was done before. Raises as ``send`` does, also for the message.
+        """Sends a message of ``check_message`` with this id, unless that was done before. Raises as ``send`` does.
 
         For operators: the queue keeps a row for each such send, for JOB_KEPT_MS. FIFO's deduplication does not apply.
         """
         self.check_upgraded()
-        content = await self.check_message(queue, content, (INTERNAL, NO_CONDITIONS))
         command = Accept(f"send/{message_id(*identity)}", [OutboxMessage(1, identity, content, 0, "")], after=0)
         await self.execute(queue, shard_of_group(queue, content.group_id), command, INTERNAL)
 

@@ -15,8 +15,8 @@ from msgspec.structs import astuple, replace
 
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.queue_config.topic_attributes import Consent, Subscription, subscriptions_of
-from distribution_manager.queues.errors import NoSuchQueueError, QueueUnavailableError
-from distribution_manager.queues.filter_policies import Candidate, FilterPolicy, read_filter_policy
+from distribution_manager.queues.errors import InvalidMessageError, NoSuchQueueError, QueueUnavailableError
+from distribution_manager.queues.filter_policies import Budget, Candidate, FilterPolicy, read_filter_policy
 from distribution_manager.queues.message_calls import SendOutcomes, charge
 from distribution_manager.queues.message_validation import unpack_attributes
 from distribution_manager.queues.retry_headers import Invocation
@@ -35,6 +35,12 @@ class _Route(NamedTuple):
     subscription: Subscription
     recipient: Recipient
     filter_policy: FilterPolicy | None
+
+    def wants(self, candidate: Candidate) -> bool:
+        try:
+            return self.filter_policy is None or self.filter_policy.matches(candidate)
+        except InvalidMessageError as error:
+            raise InvalidMessageError(f"{error} Matching stopped at subscription {self.subscription.id}.") from None
 
 
 class _Audience(NamedTuple):
@@ -79,7 +85,10 @@ class Publisher:
         raise QueueUnavailableError("The topic's subscriptions keep changing; retry the request.")
 
     def _learn(self, listed: QueueMetadata, topic: QueueMetadata) -> _Audience:
-        if listed.queue_id not in self._audiences:
+        known = self._audiences.get(listed.queue_id)
+        if known is not None and (known.listed, known.topic) == (listed, topic):  # Another call has just learned it.
+            return known
+        if known is None:
             self._audiences = {key: one for key, one in self._audiences.items() if key in self._directory.queues}
         routes = [
             _Route(
@@ -95,11 +104,10 @@ class Publisher:
     def _address(self, audience: _Audience, messages: Sequence[Publication]) -> list[Published]:
         name = audience.topic.name
         routes = list(self._open_routes(name, audience.routes)) if self._queues.access.enforced else audience.routes
-        arn, addressed = self._queues.access.topic_arn(name), []
+        arn, addressed, budget = self._queues.access.topic_arn(name), [], Budget()
         for content, subject in messages:
-            candidate = Candidate(content.body, unpack_attributes(content.attributes))
-            chosen = (one for one in routes if one.filter_policy is None or one.filter_policy.matches(candidate))
-            recipients = tuple(one.recipient for one in chosen)
+            candidate = Candidate(content.body, unpack_attributes(content.attributes), budget)
+            recipients = tuple(one.recipient for one in routes if one.wants(candidate))
             addressed.append(Published(*astuple(content), recipients=recipients, heading=Heading(arn, subject)))
         return addressed
 
@@ -121,6 +129,6 @@ def is_shut_out(queues: QueueService, topic_name: str, name: str, consent: Conse
     """
     directory = queues.driver.directory
     queue = directory.queues.get(directory.queue_ids.get(name, ""))
-    if queue is None or (queue.queue_id == consent.queue_id and queue.version < consent.version):
+    if queue is None or consent.is_newer_than(queue):
         return False
     return not queues.access.lets_in(topic_name, queue, by_policy=consent.by_policy)

@@ -11,6 +11,7 @@ for its client's attempts, too (docs/design/retries.md).
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from uuid import UUID
@@ -43,6 +44,7 @@ from distribution_manager.queues.attribute_validation import (
     implied_by,
 )
 from distribution_manager.queues.errors import (
+    CopiesWaitError,
     InvalidAttributeError,
     InvalidQueueNameError,
     InvalidRedriveError,
@@ -69,7 +71,11 @@ from distribution_manager.queues.task_checks import Asker
 from distribution_manager.queues.text_validation import is_queue_name
 from shadowq.protocol import versions
 from shadowq.protocol.commands import FIRST_ATTEMPT, Seal
+from shadowq.protocol.topics import is_topic
 from shadowq.telemetry.logs import audit_log
+
+DELIVERY_WAIT_S, DELIVERY_LOOKS_MAX = 0.1, 30
+"""Before a topic is deleted, its outbox is looked at so many times, with this pause."""
 
 
 class QueueService(MessageCalls):
@@ -332,7 +338,8 @@ class QueueService(MessageCalls):
         """Seals the queue's shards, which then refuse everything, and takes the queue out of etcd.
 
         A shard without a quorum cannot be sealed, and is deleted all the same. If another manager can still reach
-        one, it serves until it hears from etcd.
+        one, it serves until it hears from etcd. A topic is deleted only once it is sealed and has delivered all its
+        copies. Otherwise this raises CopiesWaitError, and interrupted_deletions.py finishes the deletion later.
         """
         if outdated := self.driver.outdated_etcd:
             raise QueueUnavailableError(outdated)
@@ -340,11 +347,14 @@ class QueueService(MessageCalls):
             self._directory.check(shard_record_key(shard))  # begin no deletion that cannot be finished
         if await self._bind(queue, invocation):
             return  # this may be a new queue of the same name
-        with suppress(NoQuorumError):
-            await self.execute(queue, queue.home, Seal(), principal)
-            await self._seal_further_shards(queue, principal)  # at once: etcd may be down
-            queue = await self.read_again(queue)  # from now on, no other shard is opened
-            await self._seal_further_shards(queue, principal)
+        if is_topic(queue.name):
+            await self._seal_topic(queue, principal)
+        else:
+            with suppress(NoQuorumError):
+                await self.execute(queue, queue.home, Seal(), principal)
+                await self._seal_further_shards(queue, principal)  # at once: etcd may be down
+                queue = await self.read_again(queue)  # from now on, no other shard is opened
+                await self._seal_further_shards(queue, principal)
         now_ms = self.driver.now().clock_ms
         attempts = 0
 
@@ -360,6 +370,16 @@ class QueueService(MessageCalls):
             if attempts == 1:
                 raise
             # an earlier attempt, whose outcome was unknown, has deleted it
+
+    async def _seal_topic(self, topic: QueueMetadata, principal: Principal) -> None:
+        """A sealed shard answers nothing but another Seal. For a topic, that answer has a summary."""
+        for _ in range(DELIVERY_LOOKS_MAX):
+            answer = await self.driver.submit(topic.home, Seal(), principal.access_key_id)
+            self._result(answer, topic)
+            if answer.summary is not None and not answer.summary.outbox:
+                return
+            await asyncio.sleep(DELIVERY_WAIT_S)
+        raise CopiesWaitError("The topic takes no more messages, and is deleted once its last copies are delivered.")
 
     async def _seal_further_shards(self, queue: QueueMetadata, principal: Principal) -> None:
         """A shard whose record a restored etcd has lost has no owner. It gets none once the home shard is sealed."""

@@ -31,7 +31,6 @@ from distribution_manager.queues.errors import (
     InvalidAttributeError,
     InvalidQueueNameError,
     InvalidTagError,
-    NoQuorumError,
     NoSuchQueueError,
     NoSuchSubscriptionError,
     SubscriptionDiffersError,
@@ -42,7 +41,7 @@ from distribution_manager.queues.message_validation import UNTIL_VERSION_5
 from distribution_manager.queues.publishing import Publisher
 from distribution_manager.queues.record_limits import check_growth
 from distribution_manager.queues.retry_headers import NO_INVOCATION, Invocation
-from distribution_manager.queues.service import QueueService
+from distribution_manager.queues.service import DELIVERY_LOOKS_MAX, DELIVERY_WAIT_S, QueueService
 from distribution_manager.queues.tags import check_tags, is_own_tag
 from distribution_manager.queues.task_checks import Asker
 from distribution_manager.queues.text_validation import is_topic_name
@@ -51,9 +50,6 @@ from shadowq.protocol.commands import FIRST_ATTEMPT, Recall
 from shadowq.protocol.errors import RejectedError
 from shadowq.protocol.topics import SUBSCRIPTIONS_MAX, TOPIC_PREFIX, is_topic
 from shadowq.text.quoting import excerpt
-
-DELIVERY_WAIT_S, DELIVERY_LOOKS_MAX = 0.1, 30
-"""Before a topic is deleted, its outbox is looked at so many times, with this pause."""
 
 T = TypeVar("T")
 Attributes = dict[str, str]
@@ -138,8 +134,8 @@ class TopicService:
         await self._queues.change_queue(topic, asker[0], {}, tags, conditions=asker[1], invocation=invocation)
 
     async def delete(self, topic: QueueMetadata, asker: Asker, invocation: Invocation = NO_INVOCATION) -> None:
-        """Raises CopiesWaitError if messages that were published before this call do not reach their queues."""
-        with suppress(NoQuorumError):  # as with a queue, this is how an operator gives up a topic that is lost
+        """Raises CopiesWaitError. A topic that has a stuck subscriber already is not sealed, and so stays usable."""
+        with suppress(NoSuchQueueError):  # An earlier call has sealed it.
             before = waiting = (await self._queues.summarize(topic, topic.home)).lanes
             looks = 0
             while before is not None and waiting is not None and waiting.first < before.next:
@@ -202,21 +198,22 @@ class TopicService:
         await self._edit(topic, remove)
 
     async def _consent(self, topic: QueueMetadata, name: str, parameter: str, asker: Asker) -> Consent:
-        """Raises AccessDeniedError, InvalidAttributeError."""
+        """As in SNS, the queue need not exist yet. Raises AccessDeniedError, InvalidAttributeError."""
         queue = await self._queues.find_queue(name)
         if queue is not None and self._queues.access.enforced:  # another manager may just have changed its policy
             queue = await self._queues.read_queue(name)
         by_policy = self._queues.access.check_subscriber(asker[0], topic.name, name, queue, asker[1])
-        if queue is None:
-            raise InvalidAttributeError(parameter, f"This cluster has no queue {excerpt(name)}.")
-        if queue.fifo and not topic.fifo:
+        if name.endswith(".fifo") and not topic.fifo:
             raise InvalidAttributeError(parameter, "Only a FIFO topic can send to a FIFO queue.")
-        return Consent(by_policy, queue.queue_id, queue.version)
+        return Consent() if queue is None else Consent(by_policy, queue.queue_id, queue.version, queue.created_ms)
 
     async def _fallback_consent(self, topic: QueueMetadata, given: Mapping[str, Any], asker: Asker) -> dict[str, Any]:
-        """The field, if the call names a fallback."""
-        name = given.get("fallback")
-        return {"fallback_consent": await self._consent(topic, name, "RedrivePolicy", asker)} if name else {}
+        """The field, if the call names a fallback. That must exist, or a typing error would show only in a loss."""
+        if not (name := given.get("fallback")):
+            return {}
+        if not (consent := await self._consent(topic, name, "RedrivePolicy", asker)).queue_id:
+            raise InvalidAttributeError("RedrivePolicy", f"This cluster has no queue {excerpt(name)}.")
+        return {"fallback_consent": consent}
 
     # --- changes of the record -------------------------------------------------------------------------------------
 

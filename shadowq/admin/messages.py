@@ -110,12 +110,16 @@ class ActStep(TypedDict):
 
 
 class NewMessage(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """An attribute is a String, or has its type. ``deduplication_id``: for a FIFO queue; by default a new one."""
+    """An attribute is a String, or has its type. ``deduplication_id``: for a FIFO queue; by default a new one.
+
+    ``published``: it is a copy from a topic, which may be larger and have more attributes than the queue allows a send.
+    """
 
     body: Annotated[str, msgspec.Meta(min_length=1)]
     group: str = ""
     attributes: dict[str, str | AttributeValue] = {}
     deduplication_id: str = ""
+    published: bool = False
 
 
 class SentMessage(TypedDict):

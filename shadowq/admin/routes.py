@@ -29,6 +29,7 @@ from shadowq.protocol import bridging, transfers
 from shadowq.protocol.commands import Exported
 from shadowq.protocol.copies import STEP_BYTES_MAX
 from shadowq.protocol.joining import Announcement
+from shadowq.protocol.topics import COPY_BYTES_MAX
 
 # --- health and monitoring -------------------------------------------------------------------------------------------
 
@@ -136,6 +137,7 @@ SEND_MESSAGE = Post[messages.MessagesQuery, messages.NewMessage, messages.SentMe
     needs_shards="one",
     rejects_unknown=True,
     rejects_empty=True,
+    body_bytes_max=2 * COPY_BYTES_MAX,  # JSON escapes the quotes of an envelope once more.
 )
 LOG = Get[log.LogQuery, log.LogLine](
     "/admin/log",

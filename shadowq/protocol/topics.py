@@ -17,12 +17,17 @@ from msgspec.structs import replace
 
 from shadowq.protocol.commands import Heading, OutboxMessage
 from shadowq.protocol.damage import STAND_IN_SENDERS
-from shadowq.protocol.ids import message_id
+from shadowq.protocol.ids import derived_id, message_id
+from shadowq.protocol.limits import KIB, MESSAGE_BYTES_MAX
 
 TOPIC_PREFIX = "topic:"
 TOPIC_NAME_CHARACTERS_MAX = 256
 SUBSCRIPTIONS_MAX = 100
 """Of one topic."""
+ATTRIBUTES_MAX = 100
+"""Of one message. SNS states no limit but that of the size."""
+COPY_BYTES_MAX = 2 * MESSAGE_BYTES_MAX + 64 * KIB
+"""No envelope is larger, even if each character of its message is escaped."""
 NO_SIGNATURE = base64.b64encode(b"ShadowQ does not sign messages.").decode()
 """Parsers of envelopes demand the fields of a signature. No verification accepts this one."""
 
@@ -38,11 +43,16 @@ def copy_for(target: str, message: OutboxMessage, unix_offset_ms: int) -> Outbox
     if not message.recipients:
         return message
     subscription = next(one.subscription for one in message.recipients if one.queue == target)
-    content = message.content
-    if subscription and message.heading is not None and content.sender_id not in STAND_IN_SENDERS:
-        body = _envelope(message, message.heading, subscription, message.sent_ms + unix_offset_ms)
-        content = replace(content, body=body, attributes=b"")
-    return replace(message, content=content, target=target, recipients=(), heading=None)
+    content, identity, heading = message.content, message.message_id, message.heading
+    if heading is not None:
+        # As in SNS, each copy has an id of its own: several may meet in one dead-letter queue.
+        identity = derived_id(f"{identity} {message.number} {target}".encode())
+        if subscription and content.sender_id not in STAND_IN_SENDERS:
+            body = _envelope(message, heading, subscription, message.sent_ms + unix_offset_ms)
+            content = replace(content, body=body, attributes=b"")
+        if heading.sequence_number and not target.endswith(".fifo"):
+            content = replace(content, group_id="", deduplication_id="")
+    return replace(message, message_id=identity, content=content, target=target, recipients=(), heading=None)
 
 
 def _envelope(message: OutboxMessage, heading: Heading, subscription: str, unix_ms: int) -> str:

@@ -21,6 +21,7 @@ import msgspec
 from shadowq.admin.messages import AttributeValue, NewMessage
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.protocol.errors import ConfigError
+from shadowq.protocol.topics import is_topic
 from shadowq.text.terminal import notify
 from shadowq.text.text_files import BYTE_ORDER_MARK
 
@@ -119,6 +120,7 @@ def _send(admin: AdminClient, lines: Iterator[Line]) -> int:
             )
             continue
         message = NewMessage(line.body, line.group or "", deduplication_id=line.deduplication_id or line.id)
+        message.published = is_topic(line.queue)
         message.attributes = {name: one for name, one in line.attributes.items() if not name.startswith(OF_SCHEDULES)}
         if line.dependencies:
             message.attributes[AFTER] = ",".join(new_names[line.target, one] for one in line.dependencies)

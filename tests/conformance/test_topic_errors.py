@@ -103,7 +103,6 @@ def test_only_queues_of_this_cluster_subscribe(topics: TopicBench) -> None:
         ("sqs", "x", "SQS endpoint ARN"),
         ("sqs", arn, "SQS endpoint ARN"),
         ("sqs", f"{QUEUES}:topic:{arn.rpartition(':')[2]}", "SQS endpoint ARN"),
-        ("sqs", f"{QUEUES}:absent", "Endpoint Reason: This cluster has no queue absent."),
         ("sqs", f"{QUEUES}:q.fifo", "FIFO SQS Queues can not be subscribed to standard SNS topics"),
         ("sqs", queue.replace("000000000000", "111122223333"), "queues outside this cluster"),
     ):

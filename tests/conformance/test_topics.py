@@ -46,7 +46,7 @@ def test_attributes_are_read_back_at_another_manager(topics: TopicBench) -> None
         assert topics.attributes(arn)[name] == value
     assert json.loads(topics.attributes(arn)["EffectiveDeliveryPolicy"])["http"]["disableSubscriptionOverrides"]
     topics.sns.set_topic_attributes(TopicArn=arn, AttributeName="DeliveryPolicy", AttributeValue='{"http":{"a":null}}')
-    assert topics.attributes(arn)["DeliveryPolicy"] == '{"http":{}}'
+    assert topics.attributes(arn)["DeliveryPolicy"] == '{"http":{"disableSubscriptionOverrides":false}}'
     topics.sns.set_topic_attributes(TopicArn=arn, AttributeName="KmsMasterKeyId")
     assert "KmsMasterKeyId" not in topics.attributes(arn)
 
@@ -171,7 +171,8 @@ def test_a_message_arrives_raw_and_in_an_envelope(topics: TopicBench) -> None:
     message = bench.received(raw, MessageAttributeNames=["All"], AttributeNames=["All"])
     assert (message["Body"], message["MessageAttributes"]) == ("<ä>\r\n", attributes)
     assert (message["Attributes"]["AWSTraceHeader"], message["Attributes"]["MessageGroupId"]) == (TRACE, "tenant")
-    envelope = json.loads(bench.received(wrapped)["Body"])
+    envelope = json.loads((other := bench.received(wrapped))["Body"])
+    assert len({sent["MessageId"], message["MessageId"], other["MessageId"]}) == 3
     wanted = {"MessageId": sent["MessageId"], "TopicArn": arn, "Subject": "Grüße", "Message": "<ä>\r\n"}
     assert wanted.items() <= envelope.items()
     assert envelope["MessageAttributes"]["bytes"] == {"Type": "Binary", "Value": "AP8="}
@@ -191,6 +192,43 @@ def test_the_filters_of_a_topic_have_a_bound_together(topics: TopicBench) -> Non
         topics.subscribe(arn, topics.bench.queue(), FilterPolicy=large)
     text = refusal(topics.subscribe, arn, topics.bench.queue(), FilterPolicy=large)[2]
     assert "A topic's attributes, subscriptions and tags have at most 524288 bytes" in text
+
+
+def test_a_queue_may_be_created_after_its_subscription(topics: TopicBench) -> None:
+    arn, name = topics.topic(), next(topics.bench.names)
+    endpoint = f"arn:aws:sqs:us-east-1:000000000000:{name}"
+    topics.sns.subscribe(TopicArn=arn, Protocol="sqs", Endpoint=endpoint, Attributes=RAW)
+    url = topics.bench.sqs.create_queue(QueueName=name)["QueueUrl"]
+    topics.sns.publish(TopicArn=arn, Message="x")
+    assert topics.bench.received(url)["Body"] == "x"
+
+
+def test_the_ids_of_a_fifo_message_reach_only_fifo_queues(topics: TopicBench) -> None:
+    arn, bench = topics.topic(fifo=True, ContentBasedDeduplication="true"), topics.bench
+    urls = bench.queue(fifo=True), bench.queue()
+    for url in urls:
+        topics.subscribe(arn, url)
+    topics.sns.publish(TopicArn=arn, Message="Test", MessageGroupId="g")
+    fifo, standard = (bench.received(url, AttributeNames=["All"])["Attributes"] for url in urls)
+    assert (fifo["MessageGroupId"], fifo["MessageDeduplicationId"]) == ("g", sha256(b"Test").hexdigest())
+    assert not standard.keys() & {"MessageGroupId", "MessageDeduplicationId"}
+
+
+def test_an_error_has_no_detail(topics: TopicBench) -> None:
+    with pytest.raises(topics.sns.exceptions.NotFoundException) as caught:
+        topics.sns.publish(TopicArn=f"{topics.topic()}-absent", Message="x")
+    assert caught.value.response["Error"].keys() == {"Code", "Message", "Type"}
+
+
+def test_costly_filters_share_one_budget_in_a_batch(topics: TopicBench) -> None:
+    arn, policy = topics.topic(), {"sku": [{"anything-but": {"prefix": [f"{number}-" for number in range(500)]}}]}
+    options = {"FilterPolicy": json.dumps(policy), "FilterPolicyScope": "MessageBody"}
+    subscription = topics.subscribe(arn, topics.bench.queue(), **options)
+    body = json.dumps({"sku": [f"1-{number}" for number in range(800)]})
+    topics.sns.publish(TopicArn=arn, Message=body)
+    entries = [{"Id": str(number), "Message": body} for number in range(10)]
+    text = refusal(topics.sns.publish_batch, TopicArn=arn, PublishBatchRequestEntries=entries)[2]
+    assert text.endswith(f"at subscription {subscription.rpartition(':')[2]}.")
 
 
 def test_a_batch_with_a_structure_and_a_filter(topics: TopicBench) -> None:

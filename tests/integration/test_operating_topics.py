@@ -6,8 +6,11 @@ import json
 import shutil
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
+from itertools import count
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -107,6 +110,46 @@ def test_a_topic_is_placed_logged_and_replayed_like_a_queue(cluster: LocalCluste
     assert (row["subscriptions"], row["missing_subscribers"], row["depth"]) == (2, ["gone"], 0)
     assert not any(":" in one["name"] for one in cluster.admin.call(routes.QUEUES())["queues"])
     assert cluster.admin.call(routes.OWN_CONTENTS({"queues": ",".join([name] * 75)})) is not None
+
+
+def test_copies_beyond_the_limits_of_a_send_are_imported(
+    cluster: LocalCluster, clients: Clients, tmp_path: Path
+) -> None:
+    clients.sqs.create_queue(QueueName="imported")
+    line = {"queue": "topic:gone", "on_its_way_to": "imported", "number": 1, "group": None, "deduplication_id": None}
+    envelope, value = json.dumps({"Message": '"' * 2**20}), {"type": "String", "value": "v"}
+    attributes = dict.fromkeys(["AWS.SNS.SMS.SenderID", *"abcdefghijk"], value)
+    copies = [{"id": "1", "body": envelope, "attributes": {}}, {"id": "2", "body": "raw", "attributes": attributes}]
+    (tmp_path / "lines").write_text("\n".join(json.dumps(line | one) for one in copies))
+    assert main(["recover", "--import", str(tmp_path / "lines"), f"--data={cluster.data_dir}"]) == 0
+    found = cluster.admin.call(routes.MESSAGES({"queue": "imported", "bodies": "1"}))["messages"]
+    assert sorted((len(one["body"]), len(one["attributes"])) for one in found) == [(3, 12), (len(envelope), 0)]
+    task = {"body": "x", "attributes": {"shadowq.reply-to": "other"}, "published": True}
+    with pytest.raises(ClusterError, match="is no task"):
+        cluster.admin.send_message("imported", "job", task)
+
+
+def test_a_topic_is_deleted_under_load_and_loses_no_publish(cluster: LocalCluster, clients: Clients) -> None:
+    queues, acknowledged = [f"late-{number}" for number in range(5)], []
+    for queue in queues:
+        clients.subscribe("late", queue, **RAW)
+
+    def publish(publisher: int) -> None:
+        with suppress(clients.sns.exceptions.NotFoundException):
+            for number in count():
+                clients.publish("late", f"{publisher}-{number}".ljust(100_000))
+                acknowledged.append(f"{publisher}-{number}")
+
+    with ThreadPoolExecutor(3) as pool:
+        publishing = [pool.submit(publish, number) for number in range(3)]
+        try:
+            until(lambda: len(acknowledged) > 20)
+        finally:
+            clients.sns.delete_topic(TopicArn=f"{TOPIC_ARN}late")
+        assert [one.result() for one in publishing] == [None] * 3
+    for queue in queues:
+        found = clients.sqs.get_queue_attributes(QueueUrl=clients.url(queue), AttributeNames=["All"])["Attributes"]
+        assert int(found["ApproximateNumberOfMessages"]) == len(acknowledged)
 
 
 def test_a_policy_that_denies_everybody_is_removed(cluster: LocalCluster, clients: Clients) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from base64 import b64decode, b64encode
 
 import msgspec
+from msgspec.structs import replace
 
 from distribution_manager.access.access_control import AccessDeniedError
 from distribution_manager.access.principals import INTERNAL
@@ -23,6 +24,8 @@ from distribution_manager.queues.errors import InvalidMessageError, NoSuchQueueE
 from distribution_manager.queues.message_validation import (
     Attribute,
     check_attributes,
+    check_characters,
+    content_bytes,
     pack_attributes,
     unpack_attributes,
 )
@@ -42,6 +45,7 @@ from shadowq.protocol.commands import Content
 from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.ids import derived_id, message_id
 from shadowq.protocol.tasks import Phase
+from shadowq.protocol.topics import ATTRIBUTES_MAX, COPY_BYTES_MAX
 from shadowq.telemetry.logs import time_text
 
 PAGE_MESSAGES_DEFAULT = PAGE_MESSAGES_MAX // 10
@@ -109,16 +113,32 @@ class MessagesApi(Handlers):
         if queue.fifo and not new.group:
             raise InvalidMessageError("a message for a FIFO queue needs a group")
         attributes = [_attribute(name, new.attributes[name]) for name in sorted(new.attributes)]
-        check_attributes(attributes)
+        if not new.published:
+            check_attributes(attributes)
         packed = pack_attributes(attributes) if attributes else b""
         identity = derived_id(msgspec.msgpack.encode((queue.queue_id, query["job"], new.body, packed, new.group)))
         deduplication_id = (new.deduplication_id or message_id(*identity)) if queue.fifo else ""  # consumers expect one
         content = Content(new.body, packed, new.group, deduplication_id, SENDER_ID)
+        if new.published:  # The queue's rules apply only to its ids.
+            _check_copy(content, attributes)
+            await self._queues.check_message(queue, replace(content, body="-", attributes=b""), (INTERNAL, {}))
+        else:
+            content = await self._queues.check_message(queue, content, (INTERNAL, {}))
         if query.get("dry_run", False):
-            await self._queues.check_message(queue, content, (INTERNAL, {}))
             return {}
         await self._queues.send_once(queue, content, identity)
         return {"id": message_id(*identity)}
+
+
+def _check_copy(content: Content, attributes: list[Attribute]) -> None:
+    """Raises InvalidMessageError unless a topic could have made this copy."""
+    check_characters(content.body)
+    if content_bytes(content) > COPY_BYTES_MAX or len(attributes) > ATTRIBUTES_MAX:
+        raise InvalidMessageError(f"a topic's copy has at most {COPY_BYTES_MAX} bytes and {ATTRIBUTES_MAX} attributes")
+    for name, data_type, value in attributes:
+        if name.lower().startswith("shadowq."):
+            raise InvalidMessageError("a topic's copy is no task, so no name of an attribute begins with shadowq.")
+        check_attributes([(name.lower().removeprefix("aws."), data_type, value)])  # SNS allows some of these.
 
 
 def _wanted(query: MessagesQuery) -> Wanted:

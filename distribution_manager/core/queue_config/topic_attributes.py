@@ -11,6 +11,8 @@ from collections.abc import Mapping
 
 import msgspec
 
+from distribution_manager.core.cluster.records import QueueMetadata
+
 SUBSCRIPTION_PREFIX = "Subscription."
 
 
@@ -23,6 +25,11 @@ class Consent(msgspec.Struct, frozen=True, array_like=True):
     by_policy: bool = False
     queue_id: str = ""
     version: int = 0
+    created_ms: int = 0
+
+    def is_newer_than(self, queue: QueueMetadata) -> bool:
+        """Whether this is an earlier record of that queue, or the record of a former queue of the same name."""
+        return queue.version < self.version if queue.queue_id == self.queue_id else queue.created_ms < self.created_ms
 
 
 class Subscription(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -27,7 +27,7 @@ from distribution_manager.core.shard.dead_letter_wait import DeadLetterWait
 from distribution_manager.core.shard.delegations import Delegations, substitute_for
 from distribution_manager.core.shard.replication_and_commit import Replication
 from distribution_manager.core.timers import on_beat
-from shadowq.protocol.commands import Accept, Act, Batch, Command, Repair, Result, Summary, weight_bytes
+from shadowq.protocol.commands import Accept, Act, Batch, Command, Repair, Result, Seal, Summary, weight_bytes
 from shadowq.protocol.damage import STAND_IN_SENDERS, has_stand_in, is_lost
 from shadowq.protocol.node_messages import Answered, AnswerState, Applied, Ask
 
@@ -180,7 +180,7 @@ class Results:
             self._delegations.add_late(seq, request, self._env, self._replication)
 
     def _finish(self, request: Request, result: Result | None, summary: Summary) -> None:
-        """An Accept gets the summary, too: its seq is the cause of the Settle that follows."""
+        """An Accept gets the summary, too: its seq is the cause of the Settle that follows. So does a topic's Seal."""
         if isinstance(result, Batch) and result.messages and (request.nearby or request.region != self._env.region):
             request.result_bytes = _bytes_of(result)
             request.substitute = substitute_for(request, self._env, self._replication)
@@ -192,7 +192,7 @@ class Results:
             result = self._withhold_lost(result)
         if isinstance(result, Batch):
             self._note_timeout(request, result)
-        if type(request.command) is Accept:
+        if type(request.command) is Accept or type(request.command) is Seal:
             request.finish(Verdict.DONE, result, summary)
         else:
             request.finish(Verdict.DONE, result, None if result is None else if_it_names_shards(summary))

@@ -45,10 +45,11 @@ _PATTERNS = {
 }
 """For each name: its valid values, and the text of the error, which gets the name and the value."""
 _DOCUMENTS = ("DeliveryPolicy", "Policy")
-_RETRIES = {"minDelayTarget": 20, "maxDelayTarget": 20, "numRetries": 3}
-_RETRIES |= {"numMaxDelayRetries": 0, "numNoDelayRetries": 0, "numMinDelayRetries": 0}
+_RETRY_POLICY = "defaultHealthyRetryPolicy"
+_RETRIES: dict[str, object] = {"minDelayTarget": 20, "maxDelayTarget": 20, "numRetries": 3}
+_RETRIES |= {"numMaxDelayRetries": 0, "numNoDelayRetries": 0, "numMinDelayRetries": 0, "backoffFunction": "linear"}
 _HTTP_DELIVERY = {
-    "defaultHealthyRetryPolicy": {**_RETRIES, "backoffFunction": "linear"},
+    _RETRY_POLICY: _RETRIES,
     "disableSubscriptionOverrides": False,
     "defaultRequestPolicy": {"headerContentType": "text/plain; charset=UTF-8"},
 }
@@ -86,6 +87,8 @@ def stored(name: str, value: str, arn: str) -> dict[str, str]:
 def shown(topic: QueueMetadata, arn: str) -> dict[str, str]:
     held = topic.attributes
     http = msgspec.json.decode(held.get("DeliveryPolicy", "{}")).get("http", {})
+    if isinstance(retries := http.get(_RETRY_POLICY), dict):
+        http[_RETRY_POLICY] = _RETRIES | retries
     return {
         "Policy": _json(_default_policy(arn)),
         "Owner": arn.split(":")[4],
@@ -132,6 +135,7 @@ def _delivery_policy(text: str) -> str:
         raise AttributeValueError("DeliveryPolicy: Must be a JSON object, in which http is an object.")
     if "http" in policy:
         policy["http"] = {key: one for key, one in policy["http"].items() if one is not None}
+        policy["http"].setdefault("disableSubscriptionOverrides", False)
     return _json(policy)
 
 

@@ -36,11 +36,10 @@ from distribution_manager.queues.results import RefusalReason, SentMessage
 from distribution_manager.queues.text_validation import is_name, is_xml_text, utf8_length
 from shadowq.protocol.commands import Content
 from shadowq.protocol.limits import ATTRIBUTE_NAME_CHARACTERS_MAX, BATCH_MESSAGES_MAX, DATA_TYPE_CHARACTERS_MAX
+from shadowq.protocol.topics import ATTRIBUTES_MAX
 from shadowq.text.json_bounds import check_json_bounds
 
 SUBJECT_CHARACTERS_MAX = 100
-ATTRIBUTES_MAX = 100
-"""Of one message. SNS states no limit but that of the size."""
 
 _is_subject = re.compile(rf"[^\x00-\x1f\x7f-\x9f]{{1,{SUBJECT_CHARACTERS_MAX}}}").fullmatch
 _is_data_type = re.compile(r"(String|Number|Binary)(\..+)?").fullmatch
@@ -105,7 +104,7 @@ async def _publish(
     except SqsError:  # another manager may just have acknowledged a change of the topic's attributes
         _check_for_topic(call, topic := await topics.service.latest(topic), messages)
     for place, (message, (content, subject)) in enumerate(zip(messages, publications, strict=True)):
-        if topic.fifo and message.message_structure and not content.deduplication_id:  # SNS hashes all the texts
+        if topic.fifo and not content.deduplication_id:  # Copies keep it, though their bodies may differ from Message.
             digest = sha256(message.message.encode()).hexdigest()
             publications[place] = msgspec.structs.replace(content, deduplication_id=digest), subject
     invocation = call.invocation(blake2b(msgspec.msgpack.encode(call.asked)).hexdigest())

@@ -117,8 +117,10 @@ class Subscriptions:
         """The name; "" if this is not the ARN of a queue."""
         if not (is_queue_arn(arn) and arn.isascii() and arn.isprintable() and is_queue_name(arn.split(":")[5])):
             return ""
-        if arn.split(":")[4] != self._topics.account or not self._topics.is_of_region(arn):
+        if arn.split(":")[4] != self._topics.account:
             raise unsupported(parameter, f"queues outside this cluster, whose account is {self._topics.account}")
+        if not self._topics.is_of_region(arn):
+            raise unsupported(parameter, "queues of another region than the topic's, with --separate-regions")
         return str(arn.split(":")[5])
 
     def _fields(self, attributes: Mapping[str, str], queue: str) -> dict[str, Any]:

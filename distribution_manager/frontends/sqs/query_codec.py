@@ -206,9 +206,10 @@ def encode_error(error: SqsError, request_id: str, namespace: str = NAMESPACE) -
         name = error.kind.shape
         return f"<{name}><Message>{escape(str(error))}</Message></{name}>".encode()
     fault = "Sender" if error.kind.sender else "Receiver"
+    detail = "<Detail/>" if namespace == NAMESPACE else ""
     return (
         f'<?xml version="1.0"?><ErrorResponse xmlns="{namespace}"><Error><Type>{fault}</Type>'
-        f"<Code>{error.kind.query_code}</Code><Message>{escape(str(error))}</Message><Detail/></Error>"
+        f"<Code>{error.kind.query_code}</Code><Message>{escape(str(error))}</Message>{detail}</Error>"
         f"<RequestId>{request_id}</RequestId></ErrorResponse>"
     ).encode()
 

@@ -41,6 +41,8 @@ KEPT_BYTES_MAX = 512
 ENCODED_AT_ONCE_BYTES_MAX = 4 * MIB
 """If a checkpoint has more contents for the outbox, the store makes their rows while it writes them."""
 SHARED_RECIPIENTS_MAX = 256
+RECIPIENT_BYTES = 200
+"""Each recipient adds about this much to a message's rows."""
 
 _decode_message = msgspec.msgpack.Decoder(OutboxMessage).decode
 
@@ -126,7 +128,7 @@ class Outbox:
             self.lanes.setdefault(target, deque()).append(number)
         if message.recipients:
             self._lanes_left[number] = len(targets)
-            self.copied_bytes += size_of(message.content)
+            self.copied_bytes += _copied_bytes(message)
         if fifo and self._blocks(message):
             group_id = message.content.group_id
             self.blocked[group_id] = self.blocked.get(group_id, 0) + 1
@@ -187,7 +189,7 @@ class Outbox:
         """Returns its group, if that is no longer blocked."""
         message = self.messages.pop(number)
         if self._lanes_left.pop(number, 0):
-            self.copied_bytes -= size_of(message.content)
+            self.copied_bytes -= _copied_bytes(message)
         if number >= self.checkpoint_next:
             self._count_unwritten(message.content, -1)
         if number < self._stored_below:
@@ -301,10 +303,20 @@ class Outbox:
         return replace(message, content=replace(content, read=read))
 
 
+def _copied_bytes(message: OutboxMessage) -> int:
+    return size_of(message.content) + RECIPIENT_BYTES * len(message.recipients)
+
+
 @lru_cache(maxsize=SHARED_RECIPIENTS_MAX)
 def _shared(recipients: tuple[Recipient, ...]) -> tuple[Recipient, ...]:
     """The first of all equal lists. Most messages of a backlog have the same recipients."""
-    return recipients
+    return tuple(map(_shared_recipient, recipients))
+
+
+@lru_cache(maxsize=SHARED_RECIPIENTS_MAX)
+def _shared_recipient(recipient: Recipient) -> Recipient:
+    """Filters make lists that differ, but have the same members."""
+    return recipient
 
 
 def stand_in_row(message: OutboxMessage) -> bytes:

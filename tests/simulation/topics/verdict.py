@@ -91,6 +91,7 @@ class Deliveries:
         """The first of each check."""
         self._lasting = {life.name: life for life in facts.lives.values() if not life.deleted}
         self._published, self._sent = self._stored_in(plan.topic), self._stored_in(COPYING)
+        self._by_body = {stored.content.body: identity for identity, stored in self._published.items()}
         self._got: dict[MessageId, list[Got]] = defaultdict(list)
         for life in facts.lives.values():
             for shard in life.shards if life.name != COPYING else ():
@@ -130,21 +131,26 @@ class Deliveries:
                 if one.key in keys:
                     continue
                 keys.add(one.key)
-                if (stored := self._published.get(one.message_id)) is None:
+                identity = self._publish_of(one.content) or one.message_id
+                if (stored := self._published.get(identity)) is None:
                     self._got[one.message_id].append(Got(life, life.name, ""))
                     if one.message_id not in self._sent and not one.content.body.startswith("drain."):
                         self._report("unexpected", f"{life.name} got {one.content.body[:200]}, which is in no log")
                     continue
-                got = self._opened(life, one.message_id, one.content, stored)
-                self._got[one.message_id].append(got)
+                got = self._opened(life, identity, one.content, stored)
+                self._got[identity].append(got)
                 lane = got.subscriber, stored.content.group_id
                 if life.name.endswith(".fifo") and places.get(lane, -1) > stored.place:
                     self._report("order", f"{life.name} got {stored.content.body} after a later one of its group")
                 places[lane] = stored.place
 
+    def _publish_of(self, copy: Content) -> MessageId | None:
+        """A copy has an id of its own, so its body tells where it comes from."""
+        return self._by_body.get(json.loads(copy.body).get("Message") if copy.body.startswith("{") else copy.body)
+
     def _opened(self, life: Life, identity: MessageId, copy: Content, stored: Stored) -> Got:
         body = stored.content.body
-        if copy.group_id != stored.content.group_id:
+        if copy.group_id != ("" if self._plan.ending and not life.name.endswith(".fifo") else stored.content.group_id):
             self._report("contents", f"{life.name} got {body} in the group {copy.group_id}")
         if not copy.body.startswith("{"):
             if (copy.body, copy.attributes) != (body, stored.content.attributes):
@@ -166,9 +172,10 @@ class Deliveries:
         lasting = {(one.entry.attempt, one.entry.seq) for name in self._lasting for one in self._log(name)}
         for applied, _, command, _ in _operations(entries):
             for message in command.messages if isinstance(command, Accept) else ():
-                self._accepted_us.setdefault((message.message_id, message.target), applied.at_us)
+                identity = self._publish_of(message.content) or message.message_id
+                self._accepted_us.setdefault((identity, message.target), applied.at_us)
                 if (applied.entry.attempt, applied.entry.seq) not in lasting:
-                    self._buried.add((message.message_id, message.target))
+                    self._buried.add((identity, message.target))
 
     # --- the verdict -----------------------------------------------------------------------------------------------
 

@@ -36,6 +36,7 @@ from shadowq.protocol.commands import (
     Refusal,
     Refused,
     Result,
+    Seal,
     Session,
     Settle,
     ShardKey,
@@ -128,7 +129,8 @@ class MemoryManager(ManagerDriver):
             return Answer(shard, LIFE, 0, Verdict.DONE, None, self.machine(shard).summary(self.now_ms))
         counter, result = self._apply(shard, command)
         self._deliver_outbox(shard)
-        return Answer(shard, LIFE, counter, Verdict.DONE, result, None)
+        summary = self.machine(shard).summary(self.now_ms) if isinstance(command, Seal) else None
+        return Answer(shard, LIFE, counter, Verdict.DONE, result, summary)
 
     def _apply(self, shard: ShardKey, command: Command) -> tuple[int, Result | None]:
         machine, counter = self.machine(shard), next(self._counters)

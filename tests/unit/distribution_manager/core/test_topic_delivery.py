@@ -19,6 +19,7 @@ from shadowq.protocol.commands import (
     Recipient,
     Refusal,
     Refused,
+    Seal,
     Settle,
     decode_entry,
 )
@@ -91,7 +92,20 @@ def test_a_stuck_subscriber_delays_no_other_and_gets_everything_later() -> None:
     assert site.world.ask(None)[2].outbox == 0
 
 
-@pytest.mark.parametrize(("bound", "value"), [("OUTBOX_MESSAGES_MAX", 3), ("OUTBOX_COPIED_BYTES_MAX", 300)])
+def test_a_sealed_topic_delivers_under_a_new_owner_and_says_when_it_is_done() -> None:
+    site = Site("stuck")
+    site.stuck.add("stuck")
+    site.publish("kept")
+    assert site.world.ask(Seal())[2].outbox == 1
+    owner = site.world.record.owner.manager
+    site.world.crash(owner)
+    site.world.start(owner)
+    site.mend()
+    site.world.run(30_000)
+    assert (site.world.ask(Seal())[2].outbox, site.held("stuck")) == (0, ["kept"])
+
+
+@pytest.mark.parametrize(("bound", "value"), [("OUTBOX_MESSAGES_MAX", 3), ("OUTBOX_COPIED_BYTES_MAX", 900)])
 def test_at_the_bound_publishes_are_refused_and_nothing_is_dropped(
     bound: str, value: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

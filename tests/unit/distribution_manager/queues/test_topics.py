@@ -8,11 +8,15 @@ from collections.abc import AsyncIterator
 import pytest
 
 from distribution_manager.access.principals import Principal
+from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.queue_config.topic_attributes import Consent, subscriptions_of
+from distribution_manager.driver import Answer
+from distribution_manager.queues import service
 from distribution_manager.queues import topics as module
 from distribution_manager.queues.errors import (
     CopiesWaitError,
     InvalidQueueNameError,
+    NoQuorumError,
     SubscriptionDiffersError,
     TooManySubscriptionsError,
 )
@@ -109,6 +113,30 @@ async def test_a_topic_is_not_deleted_while_acknowledged_copies_wait(
     assert (site.held("a"), site.topics.listed()) == (["kept", "later"], [])
 
 
+async def test_a_copy_that_is_published_during_a_deletion_is_delivered_first(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(service, "DELIVERY_WAIT_S", 0)
+    await site.subscribe("a", raw=True)
+    queues = site.manager.queues
+    with monkeypatch.context() as stuck:
+        stuck.setattr(site.manager, "_deliver_outbox", lambda shard: None)
+        await site.publish("after the first look")
+        with pytest.raises(CopiesWaitError, match="takes no more messages"):
+            await queues.delete_queue(site.first, ASKER[0])
+    assert site.topics.listed() == ["topic:t"]
+    await queues.delete_queue(site.first, ASKER[0])
+    assert (site.held("a"), site.topics.listed()) == (["after the first look"], [])
+
+
+async def test_a_topic_without_a_quorum_is_not_deleted(site: Site) -> None:
+    site.manager.failure = Answer(site.first.home, 1, 1, Verdict.EXPIRED, None, None)
+    for deleting in site.topics.delete(site.first, ASKER), site.manager.queues.delete_queue(site.first, ASKER[0]):
+        with pytest.raises(NoQuorumError):
+            await deleting
+    assert site.topics.listed() == ["topic:t"]
+
+
 async def test_a_topic_is_no_queue(site: Site) -> None:
     queues = site.manager.queues
     assert await queues.find_queue("topic:t") is None is queues.open_known_queue("topic:t", "SendMessage", *ASKER)
@@ -126,3 +154,4 @@ async def test_a_manager_that_has_not_heard_of_a_queues_consent_obeys_it(site: S
     assert is_shut_out(queues, "topic:t", "a", given_then), "the policy that gave it is gone"
     assert not is_shut_out(queues, "topic:t", "a", given_later)
     assert is_shut_out(queues, "topic:t", "a", Consent(True, "a former queue", queue.version + 1))
+    assert not is_shut_out(queues, "topic:t", "a", Consent(True, "its successor", 1, queue.created_ms + 1))

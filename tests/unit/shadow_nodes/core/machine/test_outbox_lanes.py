@@ -116,7 +116,15 @@ def test_a_stuck_subscriber_keeps_only_its_own_messages_and_each_is_stored_once(
     shard.do(Settle(0, lanes=dict.fromkeys("bcd", NO_END)))
     shard.restart()
     totals = shard.summary().lanes
-    assert (stored_rows(shard), totals.copied, totals.copied_bytes, list(waiting(shard))) == (1, 1, 1_000, ["a"])
+    assert (stored_rows(shard), totals.copied, totals.copied_bytes, list(waiting(shard))) == (1, 1, 1_800, ["a"])
+
+
+def test_waiting_messages_share_their_recipients_in_memory() -> None:
+    shard = shard_with()
+    shard.do_all(publish("1", "a", "b"), publish("2", "a", "c"))
+    shard.checkpoint()
+    first, second = shard.machine._state.outbox.messages.values()
+    assert first.recipients[0] is second.recipients[0]
 
 
 def test_a_long_lane_is_read_last() -> None:
@@ -146,9 +154,9 @@ def test_a_copy_is_raw_or_comes_in_an_envelope() -> None:
     envelope = json.loads(wrapped.content.body)
     assert envelope.pop("UnsubscribeURL").endswith(f"SubscriptionArn={ARN}:id")
     assert all(map(envelope.pop, ("Signature", "SignatureVersion", "SigningCertURL")))
+    assert len({envelope.pop("MessageId"), message_id(*raw.message_id), message_id(*wrapped.message_id)}) == 3
     assert envelope == {
         "Type": "Notification",
-        "MessageId": message_id(*raw.message_id),
         "TopicArn": ARN,
         "Subject": "Hello",
         "Message": '"é"\n',
