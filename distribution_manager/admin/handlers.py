@@ -47,7 +47,10 @@ class Handlers:
         """A queue or a topic, from this manager's cache of etcd. Raises RefusalError."""
         queue = self._core.directory.queue(name)
         if queue is None:
-            raise RefusalError(404, f"there is no queue {name!r}")
+            hint = (
+                f", but a topic {TOPIC_PREFIX}{name}" if TOPIC_PREFIX + name in self._core.directory.queue_ids else ""
+            )
+            raise RefusalError(404, f"there is no queue {name!r}{hint}")
         return queue
 
     async def _only_queue(self, name: str) -> QueueMetadata:

@@ -6,11 +6,13 @@ may be interrupted and repeated, or be done queue by queue.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from typing import NamedTuple
 
 from distribution_manager.core.cluster.records import QueueMetadata
+from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
 from shadowq.now import utc_text
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS
@@ -91,7 +93,20 @@ def make_plan(repository: Repository, wish: Wish) -> Plan:
                 f"({manifest.number} is the next one), or other queues with --queue"
             )
     warnings = manifest.warnings + [text for name, text in deleted.items() if _is_wanted(name, wish)]
-    return Plan(manifest, cut, queues, _names(queues, wish), shards, warnings)
+    names = _names(queues, wish)
+    return Plan(manifest, cut, queues, names, shards, [*warnings, *_without_subscribers(queues, names, present)])
+
+
+def _without_subscribers(
+    queues: list[QueueMetadata], names: dict[str, str], present: list[QueueMetadata]
+) -> Iterator[str]:
+    """The backup has copies that waited for a subscriber only in their topic."""
+    omitted = {queue.name for queue in present} - names.keys()
+    for queue in queues:
+        if others := [one.queue for one in subscriptions_of(queue.attributes) if one.queue in omitted]:
+            fate = "are dropped if the queue does not exist yet, and may be duplicates if it does"
+            fate = fate if names[queue.name] == queue.name else "are not restored"
+            yield f"{queue.name} is restored without its subscribers {', '.join(others)}: copies that waited {fate}"
 
 
 def _where_else(repository: Repository, number: int, pattern: str) -> str:

@@ -66,7 +66,8 @@ def diagnose(before: Look, now: Look) -> list[Finding]:
 
 def diagnose_outage(look: Look) -> list[Finding]:
     """All that one look can tell. A node that is late once may just have failed."""
-    return [finding for check in CHECKS if check is not _late_nodes for finding in check(look)]
+    checks = (*CHECKS, flow_diagnosis.held_up)
+    return [finding for check in checks if check is not _late_nodes for finding in check(look)]
 
 
 def limits(look: Look) -> list[Finding]:

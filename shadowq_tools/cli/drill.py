@@ -28,7 +28,7 @@ from shadowq.text.terminal import fail, notify, say
 from shadowq_tools.cli.arguments import ATTENTION, add_local_command, print_result
 from shadowq_tools.cli.cluster_selection import VARIABLES, ChosenCluster, Setting, add_manager_options, choose_cluster
 from shadowq_tools.cli.context_file import config_folder
-from shadowq_tools.cli.doctor import look
+from shadowq_tools.cli.doctor import look_twice
 from shadowq_tools.cli.doctor_checks import diagnose
 from shadowq_tools.cli.local_cluster import StopSignals
 from shadowq_tools.drills.journal import JOURNAL_FILE, LOG_FILE, Journal, Setup, load_journal, locked
@@ -232,7 +232,8 @@ def _default_scenario(options: argparse.Namespace, cluster: ChosenCluster) -> st
 
 def _ask_doctor(admin: AdminClient, *, local: bool) -> None:
     """Raises ClusterError. Nothing restarts local processes by itself: if they seem unsteady, drills were the cause."""
-    for finding in diagnose(look(admin), look(admin)):
+    before, now = look_twice(admin, thorough=True)
+    for finding in diagnose(before or now, now):
         if finding.kind not in HARMLESS_FINDINGS and not (local and finding.kind == "unsteady"):
             raise ClusterError(f"{finding.where}: {finding.problem}: see shadowq doctor")
 

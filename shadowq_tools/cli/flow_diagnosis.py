@@ -6,7 +6,8 @@ names that.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterator, Mapping
 
 from distribution_manager.core.limits import OUTBOX_COPIED_BYTES_MAX, OUTBOX_MESSAGES_MAX
 from shadowq.admin.status import QueueStatus, ReplicaStatus
@@ -25,6 +26,28 @@ def troubles(before: Look, now: Look) -> Iterator[Finding]:
             shards = [(first, second) for first, second in pairs if first and second]
             for check in (_outbox, _late_deletes):
                 yield from [finding for reports in shards for finding in check(queue, *reports)][:1]
+
+
+def held_up(look: Look) -> Iterator[Finding]:
+    """One look is enough to tell that what waits for an unavailable queue is stuck."""
+    queues = look.status["queues"]
+    unavailable = {one["name"] for one in queues if "verdict" in one and one["verdict"]["state"] == "unavailable"}
+    for queue in queues:
+        if stuck := {name: count for name, count in waiting_for(queue).items() if name in unavailable}:
+            yield _outbox_finding(queue, sum(stuck.values()), "are stuck", lanes_text(stuck))
+
+
+def waiting_for(queue: QueueStatus) -> Counter[str]:
+    """How many messages of its outboxes wait for each other queue."""
+    counts = Counter[str]()
+    for outbox in (report["outbox"] for report in _reports(queue) if report):
+        counts.update({name: lane["messages"] for name, lane in ((outbox and outbox.get("lanes")) or {}).items()})
+    del counts[OUTSIDE]
+    return counts
+
+
+def lanes_text(counts: Mapping[str, int]) -> str:
+    return first_names([f"{name} ({count})" for name, count in Counter(counts).most_common()])
 
 
 def queue_troubles(look: Look) -> Iterator[Finding]:
@@ -81,18 +104,25 @@ def _outbox(queue: QueueStatus, before: ReplicaStatus, now: ReplicaStatus) -> It
     stuck = [name for name in stuck if name != OUTSIDE]
     is_half_full = 2 * outbox["messages"] > OUTBOX_MESSAGES_MAX or 2 * outbox.get("bytes", 0) > OUTBOX_COPIED_BYTES_MAX
     if stuck or is_half_full:
-        longest = sorted(stuck or outbox["targets"], key=lambda name: -lanes[name]["messages"] if lanes else 0)
-        targets = first_names([f"{name} ({lanes[name]['messages']})" if lanes else name for name in longest])
-        problem = (
-            f"{outbox['messages']} copies, completion events or dead letters {'are stuck' if stuck else 'pile up'} "
-            f"on their way to {targets}. At {OUTBOX_MESSAGES_MAX}, or {OUTBOX_COPIED_BYTES_MAX >> 30} GiB, "
-            f"{'publishes' if is_topic(queue['name']) else 'sends'} may be refused"
-        )
-        remedy = (
-            "If a target is full, slow or without a quorum: shadowq why TARGET. Create a missing dead-letter queue "
-            "again. Deleting a subscriber's queue discards its copies."
-        )
-        yield Finding("outbox", queue["name"], problem, remedy)
+        names = stuck or outbox["targets"]
+        targets = lanes_text({name: lanes[name]["messages"] for name in names}) if lanes else first_names(names)
+        yield _outbox_finding(queue, outbox["messages"], "are stuck" if stuck else "pile up", targets)
+
+
+def _outbox_finding(queue: QueueStatus, count: int, state: str, targets: str) -> Finding:
+    what, calls = "copies, completion events or dead letters", "sends"
+    if is_topic(queue["name"]):
+        what, calls = "copies", "publishes"
+    problem = (
+        f"{count} {what} {state} on their way to {targets}. "
+        f"At {OUTBOX_MESSAGES_MAX}, or {OUTBOX_COPIED_BYTES_MAX >> 30} GiB, {calls} may be refused"
+    )
+    remedy = (
+        "If a target is out of disk space, slow or without a quorum: shadowq why TARGET. Create a missing dead-letter "
+        "queue again, or put back a queue that a recovery has left out. Deleting a subscriber's queue discards its "
+        "copies."
+    )
+    return Finding("outbox", queue["name"], problem, remedy)
 
 
 def _subscribers(before: QueueStatus, queue: QueueStatus) -> Iterator[Finding]:

@@ -34,7 +34,7 @@ from shadowq_tools.cli.cluster_selection import add_manager_options, admin_clien
 from shadowq_tools.cli.doctor import finding_text, look_twice
 from shadowq_tools.cli.doctor_checks import limits
 from shadowq_tools.cli.findings import Look
-from shadowq_tools.cli.flow_diagnosis import own_limits, queue_troubles, troubles
+from shadowq_tools.cli.flow_diagnosis import lanes_text, own_limits, queue_troubles, troubles, waiting_for
 from shadowq_tools.cli.geography import ms_text
 from shadowq_tools.local_cluster.status import ShardOfQueue, shard_of, table
 
@@ -92,7 +92,7 @@ class Why(msgspec.Struct, frozen=True):
 
 def add_commands(commands: Any) -> None:
     why = add_local_command(commands, "why", run_why, "break down a queue's send latency")
-    why.add_argument("queue", metavar="QUEUE")
+    why.add_argument("queue", metavar="QUEUE", help="a queue, or topic:NAME")
     why.add_argument("--shard", type=whole_number, default=0, metavar="N", help="which shard, if the queue has several")
     add_manager_options(why)
 
@@ -127,6 +127,8 @@ def run_why(options: argparse.Namespace) -> int:
     own += [*(troubles(before, now) if before else ()), *own_limits(queue)]
     blocks = [_text(found), *(f"a limit may add to this: {finding_text(limit)}" for limit in reached)]
     blocks += [saturation_texts.problem(row) for row in saturations if not row["overloaded"]]
+    if before is None and (waiting := waiting_for(queue)):
+        blocks.append(f"Messages wait in its outbox for {lanes_text(waiting)}.")
     if queue.get("verdict") != queue["shards"][options.shard].get("verdict"):
         blocks += [f"On another shard, {text}" for text in verdict_texts.paragraphs(now.status)]
     report = msgspec.to_builtins(found) | {"limits": [limit._asdict() for limit in reached]}

@@ -314,7 +314,7 @@ def checkpoints(cluster: LocalCluster, name: str) -> list[int]:
 def stuck_outboxes(cluster: LocalCluster, capsys: pytest.CaptureFixture[str]) -> dict[str, str]:
     """Returns what ``shadowq doctor`` says about each."""
     capsys.readouterr()
-    cli.main(["doctor", "--json", "--thorough", "--data", str(cluster.data_dir)])
+    cli.main(["doctor", "--json", "--data", str(cluster.data_dir)])
     findings = json.loads(capsys.readouterr().out)["findings"]
     print(*findings, sep="\n")  # pytest shows them if the test fails.
     return {one["where"]: one["problem"] for one in findings if one["kind"] == "outbox"}

@@ -210,9 +210,10 @@ def test_a_renamed_topic_writes_only_to_renamed_queues(clients: Clients, saved: 
     restore = saved.restore
     assert "only for a topic" in restore("--queue", "outside", "--as", "topic:outside", status=1)
     assert "not a topic's name" in restore("--queue", "topic:shop", "--suffix", LONG, status=1)
-    restore("--queue", "topic:shop", "--as", "alone")
+    (warning,) = restore("--queue", "topic:shop", "--as", "alone", status=ATTENTION)["warnings"]
+    assert warning.endswith("subscribers outside, shop-quick, shop-stuck: copies that waited are not restored")
     assert (clients.subscriptions("alone"), clients.waiting("alone")) == ({}, {})
-    restore("--queue", "*shop*", "--suffix", "2")
+    restore("--queue", "*shop*", "--suffix", "2", status=ATTENTION)
     assert clients.subscriptions("shop2").keys() == {"shop-quick2", "shop-stuck2"}
     clients.publish("shop2", "later")
     assert delivered(clients, "shop2", "shop-quick2", "shop-stuck2") == [[*BODIES, "later"]] * 2

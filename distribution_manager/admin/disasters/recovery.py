@@ -130,7 +130,8 @@ class RecoveryApi(Handlers):
         if plan.finishes_upgrade:
             await self._must(self._core.upgrade.raise_to(RECOVERIES))
         if plan.has_work:
-            await self._must(recoveries.begin(found.stores if plan.gives_up else None, without))
+            left_out = (row.name for row in plan.queues if row.source == "left out")
+            await self._must(recoveries.begin(found.stores if plan.gives_up else None, without, left_out))
             log.warning("a recovery has begun; abandoned nodes: %s", ", ".join(plan.lost) or "none")
         if plan.outdated_etcd:
             return

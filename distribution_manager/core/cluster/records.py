@@ -305,12 +305,16 @@ class StoreAgeRecord(StoredRecord, frozen=True):
 
 
 class RecoveryRecord(StoredRecord, frozen=True):
-    """See shadowq/protocol/recovery.py. ``lost``: the nodes that the operator has named."""
+    """See shadowq/protocol/recovery.py. ``lost``: the nodes that the operator has named.
+
+    ``left_out``: names of queues that etcd lacks, though they were not deleted. Messages for them wait.
+    """
 
     number: Count = 0
     since: Count = 0
     kept: tuple[str, ...] = ()
     lost: tuple[str, ...] = ()
+    left_out: tuple[str, ...] = ()
     finished: bool = False
 
     @property

@@ -8,6 +8,10 @@ so commits and erases nothing.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
 from distribution_manager.core.cluster.records import RECOVERY_KEY, RecoveryRecord, compare_and_swap
 from distribution_manager.core.cluster.transactions import ABSENT, Snapshot, Transaction
 from distribution_manager.core.environment import Environment
@@ -22,6 +26,8 @@ FORMER_COPY_KEPT_MS = 24 * 3_600_000
 """An older copy of a lost etcd would bring back too much that has been deleted or revoked since."""
 PARKED_PING_INTERVAL_MS = 10_000
 """Far above SILENCE_BOUND_MS: nodes have to report this manager as silent, so that others take its shards."""
+LEFT_OUT_MAX = 4_000
+"""So many names of queues fit into one value of etcd."""
 _CONTENTS = ("meta/", "keys/", "operators/", "graves/")
 
 
@@ -117,11 +123,14 @@ class Recoveries:
             self._env.log(RecoveryNoticed(self.outdated_etcd))
         return True
 
-    def begin(self, kept: tuple[str, ...] | None, lost: list[str]) -> Transaction:
+    def begin(self, kept: tuple[str, ...] | None, lost: list[str], left_out: Iterable[str] = ()) -> Transaction:
         """Records a new recovery. It gives up all stores but the ``kept`` ones; with None, no further store."""
         number = max(self._env.unix_ms(), self.newest.number + 1)
         since, kept = (self.newest.since, self.newest.kept) if kept is None else (number, kept)
-        return self.write(RecoveryRecord(number=number, since=since, kept=kept, lost=tuple(lost)))
+        # A second recovery may know less than the first, so it keeps the names of the queues that are still missing.
+        names = sorted({*left_out, *self.recorded.left_out}.difference(self._env.directory.queue_ids))
+        record = RecoveryRecord(number=number, since=since, kept=kept, lost=tuple(lost))
+        return self.write(replace(record, left_out=tuple(names[:LEFT_OUT_MAX])))
 
     def write(self, record: RecoveryRecord) -> Transaction:
         _, revision = self._env.directory.recoveries.get(RECOVERY_KEY, (None, ABSENT))

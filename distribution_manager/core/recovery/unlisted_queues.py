@@ -9,7 +9,7 @@ Invariant: nothing is changed here. Such a queue may have been deleted, so an op
 
 from __future__ import annotations
 
-from distribution_manager.core.cluster.records import queue_id_of
+from distribution_manager.core.cluster.records import RECOVERY_KEY, queue_id_of
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import QueuesUnlisted
 from distribution_manager.core.limits import UNLISTED_LOOK_MS
@@ -43,7 +43,9 @@ class UnlistedQueues:
 
     def may_include(self, name: str) -> bool:
         """Whether a queue of this name, which etcd lacks, may be unlisted and not deleted."""
-        if not self._reported and self._answered.issuperset(self._env.links.nodes):
+        recovery = self._env.directory.recoveries.get(RECOVERY_KEY)
+        is_left_out = recovery is not None and name in recovery[0].left_out  # etcd may lack its nodes, too.
+        if not (is_left_out or self._reported) and self._answered.issuperset(self._env.links.nodes):
             return False
         return all(tombstone.name != name for tombstone in self._env.directory.tombstones.values())
 

@@ -128,6 +128,18 @@ def test_copies_for_a_missing_queue_go_to_its_fallback_or_nowhere() -> None:
     assert (site.held("dead"), site.held("well"), site.world.ask(None)[2].outbox) == (["kept"], ["kept"], 0)
 
 
+def test_copies_wait_for_a_queue_that_a_recovery_has_left_out() -> None:
+    site = Site("well")
+    for left_out in ["away", "well"], []:
+        site.world.etcd.transact(site.world.managers["m1"].core.recoveries.begin(None, [], left_out))
+        site.world.run(30_000)
+    assert site.world.managers["m1"].core.recoveries.recorded.left_out == ("away",)
+    site.publish("kept", Recipient("away"), Recipient("well"))
+    site.publish("dropped", Recipient("gone"))
+    site.world.run(10_000)
+    assert (site.held("well"), site.world.ask(None)[2].outbox) == (["kept"], 1)
+
+
 @pytest.mark.parametrize("attempts", [(1, 2), (2, 1), (0, 0), (1, 1)])
 def test_a_retried_publish_is_copied_once(attempts: tuple[int, int]) -> None:
     site = Site("a")

@@ -218,6 +218,15 @@ def test_an_outbox_is_named_if_it_stands_still_or_piles_up() -> None:
     assert "Create a missing dead-letter" in finding.remedy, "shadowq why only says that there is no such queue"
 
 
+def test_one_look_shows_copies_that_wait_for_an_unavailable_queue(look: Look) -> None:
+    topic, lanes = look.status["queues"][0], {"dark": {"first": 1, "messages": 9}, "well": {"first": 9, "messages": 1}}
+    look.status["queues"].append({"name": "dark", "shards": [], "verdict": {"state": "unavailable"}})
+    topic["name"] = "topic:t"
+    topic["shards"][0]["replicas"][0]["outbox"] = {"first": 1, "messages": 9, "targets": [*lanes], "lanes": lanes}
+    (finding,) = diagnose_outage(look)
+    assert (finding.where, finding.problem.split(". ")[0]) == ("topic:t", "9 copies are stuck on their way to dark (9)")
+
+
 def test_a_manager_without_links_to_others(look: Look) -> None:
     """A link that is down in one direction counts, too. A node that nobody reaches is no matter of links."""
     look.checkups["m-a"]["managers"][0]["linked"] = False
