@@ -47,9 +47,8 @@ class Handlers:
         """A queue or a topic, from this manager's cache of etcd. Raises RefusalError."""
         queue = self._core.directory.queue(name)
         if queue is None:
-            hint = (
-                f", but a topic {TOPIC_PREFIX}{name}" if TOPIC_PREFIX + name in self._core.directory.queue_ids else ""
-            )
+            topic = TOPIC_PREFIX + name
+            hint = f", but there is {topic}" if topic in self._core.directory.queue_ids else ""
             raise RefusalError(404, f"there is no queue {name!r}{hint}")
         return queue
 
@@ -60,7 +59,8 @@ class Handlers:
 
     def _missing_subscribers(self, queue: QueueMetadata) -> list[str]:
         subscribers = subscribers_of(queue.attributes.get(COPY_TO, "")) or subscriptions_of(queue.attributes)
-        return [one.queue for one in subscribers if one.queue not in self._core.directory.queue_ids]
+        absent = (one.queue for one in subscribers if one.queue not in self._core.directory.queue_ids)
+        return [name for name in absent if not self._core.cleanup.unlisted.is_left_out(name)]  # Their copies wait.
 
     def _denying_subscribers(self, topic: QueueMetadata) -> list[str]:
         subscriptions = subscriptions_of(topic.attributes)

@@ -55,7 +55,7 @@ class Budget:
         if self.steps > STEPS_MAX:
             raise InvalidMessageError(
                 f"Matching this request against the topic's filter policies takes more than {STEPS_MAX} steps. "
-                "Put fewer values into the fields that they name, or use fewer wildcards."
+                "Publish smaller batches, put fewer values into the fields that they name, or use fewer wildcards."
             )
 
 

@@ -129,6 +129,6 @@ def is_shut_out(queues: QueueService, topic_name: str, name: str, consent: Conse
     """
     directory = queues.driver.directory
     queue = directory.queues.get(directory.queue_ids.get(name, ""))
-    if queue is None or consent.is_newer_than(queue):
+    if queue is None or (consent.is_newer_than(queue) and consent.queue_id not in directory.tombstones):
         return False
     return not queues.access.lets_in(topic_name, queue, by_policy=consent.by_policy)

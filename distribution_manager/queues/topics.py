@@ -31,8 +31,10 @@ from distribution_manager.queues.errors import (
     InvalidAttributeError,
     InvalidQueueNameError,
     InvalidTagError,
+    NoQuorumError,
     NoSuchQueueError,
     NoSuchSubscriptionError,
+    QueueUnavailableError,
     SubscriptionDiffersError,
     TooManySubscriptionsError,
 )
@@ -110,7 +112,15 @@ class TopicService:
             raise InvalidAttributeError("", f"There are no topics {UNTIL_VERSION_5}")
         _check_tags(tags)
         self._queues.check_may_tag(name, None, tags, asker)
-        return await self._queues.create_checked(name, attributes, tags, asker, invocation)
+        known = self._queues.driver.directory.queue(name)
+        topic = await self._queues.create_checked(name, attributes, tags, asker, invocation)
+        try:
+            if known is not None and known.queue_id == topic.queue_id:
+                with suppress(NoQuorumError):
+                    await self._queues.summarize(topic, topic.home)
+        except NoSuchQueueError:
+            raise QueueUnavailableError("The topic is being deleted, and delivers its last copies.") from None
+        return topic
 
     async def fence(self, topic: QueueMetadata, asker: Asker, invocation: Invocation) -> None:
         """Stops earlier attempts of this call, so that a late one cannot undo a newer change.

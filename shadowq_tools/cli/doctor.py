@@ -28,9 +28,7 @@ from shadowq_tools.local_cluster.status import left_out
 THREADS_MAX: Final = 32
 BETWEEN_LOOKS_S: Final = 3.0
 """Longer than anything takes that passes by itself: a takeover, for instance."""
-ONE_LOOK: Final = (
-    "Not checked, to answer quickly: slow disks, late nodes, and slow deliveries. --thorough checks these."
-)
+ONE_LOOK: Final = "Not checked, to answer quickly: slow disks, late nodes and slow deliveries. --thorough checks these."
 
 
 def add_commands(commands: Any) -> None:

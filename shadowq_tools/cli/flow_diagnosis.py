@@ -120,7 +120,7 @@ def _outbox_finding(queue: QueueStatus, count: int, state: str, targets: str) ->
     remedy = (
         "If a target is out of disk space, slow or without a quorum: shadowq why TARGET. Create a missing dead-letter "
         "queue again, or put back a queue that a recovery has left out. Deleting a subscriber's queue discards its "
-        "copies."
+        "copies; if it is missing, create it first."
     )
     return Finding("outbox", queue["name"], problem, remedy)
 

@@ -23,6 +23,7 @@ from shadowq.admin import routes
 from shadowq.admin.backup import CatalogQuery, CopyQuery, MarkQuery
 from shadowq.net.copy_stream import pack_log
 from shadowq.protocol.commands import encode
+from shadowq.protocol.topics import is_topic
 from shadowq.runtime.slices import one_by_one
 
 NODE_SILENCE_SECONDS_MAX = 20.0
@@ -88,6 +89,9 @@ class BackupApi(Handlers):
         answer = await self._driver.submit(shard, None)
         verdict, summary = answer.verdict, answer.summary
         if verdict is Verdict.GONE:
+            queue = None if env.directory.is_deleted(shard) else env.directory.metadata(shard)
+            if queue is not None and is_topic(queue.name):
+                raise RefusalError(409, "it is being deleted, and may still have copies to deliver")
             return encode(Mark(env.unix_ms(), deleted=True))
         if summary is None:
             raise RefusalError(409, "no quorum of its replicas answers")

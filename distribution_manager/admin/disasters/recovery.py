@@ -20,7 +20,13 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from distribution_manager.admin.disasters.recovery_survey import Survey, missing_access, row_of_cuts, survey
+from distribution_manager.admin.disasters.recovery_survey import (
+    Survey,
+    missing_access,
+    row_of_cuts,
+    survey,
+    unaccounted_for,
+)
 from distribution_manager.admin.handlers import AdminContext, Handlers
 from distribution_manager.admin.route_dispatch import Call, Slowly, handles
 from distribution_manager.coordination.interface import Coordination, CoordinationUnavailable
@@ -130,7 +136,7 @@ class RecoveryApi(Handlers):
         if plan.finishes_upgrade:
             await self._must(self._core.upgrade.raise_to(RECOVERIES))
         if plan.has_work:
-            left_out = (row.name for row in plan.queues if row.source == "left out")
+            left_out = unaccounted_for(self._core, found)
             await self._must(recoveries.begin(found.stores if plan.gives_up else None, without, left_out))
             log.warning("a recovery has begun; abandoned nodes: %s", ", ".join(plan.lost) or "none")
         if plan.outdated_etcd:

@@ -16,6 +16,8 @@ from distribution_manager.core.cluster.records import (
     operator_key,
 )
 from distribution_manager.core.manager import ManagerCore
+from distribution_manager.core.queue_config.task_attributes import COPY_TO, subscribers_of
+from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
 from distribution_manager.core.recovery.quorum_loss_plan import QueuePlan, Survivors
 from shadowq.admin.recovery import Plan, QueueRow
 from shadowq.protocol.node_messages import LOG_START
@@ -79,6 +81,20 @@ async def survey(core: ManagerCore, inspector: Inspector, *, etcd_serves: bool) 
         plan = replace(plan, obstacles=list(_obstacles(core, plan)), delays=list(_delays(core, plan)))
     stores = tuple(sorted(origin(answer.incarnation) for answer in answers.values()))
     return Survey(plan, [one for one in queues if not one.left_out], stores)
+
+
+def unaccounted_for(core: ManagerCore, found: Survey) -> Iterator[str]:
+    """The names of queues that may exist on absent nodes, and for which copies must therefore wait.
+
+    If no manager remembers the lost etcd, only the records of their sources know them.
+    """
+    recovered = {plan.queue.name for plan in found.queues}
+    yield from (row.name for row in found.plan.queues if row.name not in recovered and row.source == "left out")
+    for queue in (plan.queue for plan in found.queues if plan.unlisted):
+        if queue.queue_id not in core.recoveries.former.queues:
+            names = {one.queue for one in subscribers_of(queue.attributes.get(COPY_TO, ""))}
+            names.update(name for one in subscriptions_of(queue.attributes) for name in (one.queue, one.fallback))
+            yield from names - recovered - {""}
 
 
 def missing_access(core: ManagerCore) -> dict[str, StoredRecord]:

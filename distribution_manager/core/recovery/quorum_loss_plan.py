@@ -42,6 +42,7 @@ from shadowq.protocol.commands import NO_REPLICA_SET, ShardKey
 from shadowq.protocol.node_messages import LOG_START, Inspected, Inspection, LogEnd
 from shadowq.protocol.recovery import recovered_version
 from shadowq.protocol.salvage import Cut
+from shadowq.protocol.topics import is_topic
 
 
 class ShardPlan(msgspec.Struct, frozen=True):
@@ -218,7 +219,8 @@ class Survivors:
         allowed = region_names(queue.attributes.get(ALLOWED_REGIONS, ""))
         nodes = sorted(node for node in self._stores if not allowed or self._regions[node] in allowed)
         if not nodes:
-            raise _LeftOutError("no node is left in its AllowedRegions. Add one and recover again, or delete the queue")
+            delete = "" if is_topic(queue.name) else ", or delete the queue"  # A topic needs a quorum for that.
+            raise _LeftOutError(f"no node is left in its AllowedRegions. Add one and recover again{delete}")
         return nodes[(int(queue.queue_id, 16) + number_of(shard)) % len(nodes)]
 
 

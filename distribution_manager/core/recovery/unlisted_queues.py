@@ -12,7 +12,7 @@ from __future__ import annotations
 from distribution_manager.core.cluster.records import RECOVERY_KEY, queue_id_of
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import QueuesUnlisted
-from distribution_manager.core.limits import UNLISTED_LOOK_MS
+from distribution_manager.core.limits import TOMBSTONE_KEPT_MS, UNLISTED_LOOK_MS
 from shadowq.protocol.commands import ShardKey
 
 
@@ -43,11 +43,22 @@ class UnlistedQueues:
 
     def may_include(self, name: str) -> bool:
         """Whether a queue of this name, which etcd lacks, may be unlisted and not deleted."""
-        recovery = self._env.directory.recoveries.get(RECOVERY_KEY)
-        is_left_out = recovery is not None and name in recovery[0].left_out  # etcd may lack its nodes, too.
-        if not (is_left_out or self._reported) and self._answered.issuperset(self._env.links.nodes):
+        if not self._reported and self._answered.issuperset(self._env.links.nodes):
+            return self.is_left_out(name)
+        return not self._has_tombstone(name)
+
+    def is_left_out(self, name: str) -> bool:
+        """Whether the last recovery could not account for this queue. etcd may lack its nodes, too.
+
+        That ends before the tombstone of a later deletion can expire.
+        """
+        recovery, _ = self._env.directory.recoveries.get(RECOVERY_KEY, (None, 0))
+        if recovery is None or name not in recovery.left_out or self._has_tombstone(name):
             return False
-        return all(tombstone.name != name for tombstone in self._env.directory.tombstones.values())
+        return self._env.unix_ms() < recovery.number + TOMBSTONE_KEPT_MS
+
+    def _has_tombstone(self, name: str) -> bool:
+        return any(tombstone.name == name for tombstone in self._env.directory.tombstones.values())
 
     @property
     def none_exist(self) -> bool:

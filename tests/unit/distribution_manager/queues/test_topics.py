@@ -17,6 +17,7 @@ from distribution_manager.queues.errors import (
     CopiesWaitError,
     InvalidQueueNameError,
     NoQuorumError,
+    QueueUnavailableError,
     SubscriptionDiffersError,
     TooManySubscriptionsError,
 )
@@ -127,6 +128,12 @@ async def test_a_copy_that_is_published_during_a_deletion_is_delivered_first(
     assert site.topics.listed() == ["topic:t"]
     await queues.delete_queue(site.first, ASKER[0])
     assert (site.held("a"), site.topics.listed()) == (["after the first look"], [])
+
+
+async def test_a_topic_that_is_being_deleted_is_not_created(site: Site) -> None:
+    site.manager.failure = Answer(site.first.home, 1, 1, Verdict.GONE, None, None)
+    with pytest.raises(QueueUnavailableError, match="is being deleted"):
+        await site.topics.create("topic:t", {}, {}, ASKER, NO_INVOCATION)
 
 
 async def test_a_topic_without_a_quorum_is_not_deleted(site: Site) -> None:
