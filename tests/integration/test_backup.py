@@ -270,7 +270,7 @@ def test_tasks_are_restored_and_copies_go_only_to_subscribers_that_are_restored_
     end_before(place, Settle)
     assert place.restore("--queue", "our-*", "--suffix=2", "--anywhere")["queues"] == {
         "our-audit2": 1,
-        "our-orders2": 2,
+        "our-orders2": 1,  # It is stored once for both subscribers.
     }
     queues.send("our-orders2", "after")
     until(lambda: held(cluster, "our-audit2") == 2 and held(cluster, "our-orders2") == 0)

@@ -20,6 +20,7 @@ from shadowq.protocol.commands import Configure, Upgrade, decode_entry, encode
 from tests.recorded_logs.further_histories import FurtherHistories, large_steps
 from tests.recorded_logs.loan_histories import LoanHistories
 from tests.recorded_logs.retry_histories import RetryHistories
+from tests.recorded_logs.topic_histories import TopicHistories
 from tests.recorded_logs.workflow_histories import WorkflowHistories
 from tests.releases import Release, load_releases, python_of, unpack
 from tests.unit.shadow_nodes.core.machine.histories import RETENTION_MS, Histories, dense_steps
@@ -32,7 +33,7 @@ RETRY_HISTORIES = 24
 """Since version 3."""
 LOAN_HISTORIES = 24
 """Since version 4."""
-WORKFLOW_HISTORIES = 24
+WORKFLOW_HISTORIES, TOPIC_HISTORIES = 24, 12
 """Since version 5."""
 LARGE_MESSAGES = 80
 STEPS = 60
@@ -79,7 +80,7 @@ def record(version: int, tree: Path) -> None:
     """Writes the version's file anew; a released one only gets more logs. ``tree``: an empty directory."""
     logs = [log.entries for log in load(version)] if _releases_of(version) else []
     count = HISTORIES + FURTHER_HISTORIES * (version > 1) + RETRY_HISTORIES * (version > 2)
-    count += LOAN_HISTORIES * (version > 3) + WORKFLOW_HISTORIES * (version > 4)
+    count += LOAN_HISTORIES * (version > 3) + (WORKFLOW_HISTORIES + TOPIC_HISTORIES) * (version > 4)
     logs += [make_log(version, seed) for seed in range(len(logs), count)]
     recorded = [RecordedLog(log, found) for log, found in zip(logs, compute(version, logs, tree), strict=True)]
     path_of(version).write_bytes(gzip.compress(msgspec.msgpack.encode(recorded), mtime=0))
@@ -89,7 +90,9 @@ def make_log(version: int, seed: int) -> list[bytes]:
     chance = random.Random(seed)
     seen, machine = Histories(fifo=bool(seed % 2)), Machine()
     is_large = seed == HISTORIES + FURTHER_HISTORIES - 1
-    if seed >= HISTORIES + FURTHER_HISTORIES + RETRY_HISTORIES + LOAN_HISTORIES:
+    if seed >= HISTORIES + FURTHER_HISTORIES + RETRY_HISTORIES + LOAN_HISTORIES + WORKFLOW_HISTORIES:
+        seen = TopicHistories(seen.fifo, chance, machine)
+    elif seed >= HISTORIES + FURTHER_HISTORIES + RETRY_HISTORIES + LOAN_HISTORIES:
         seen = WorkflowHistories(seed % 4 == 0, chance, machine)
     elif seed >= HISTORIES + FURTHER_HISTORIES:
         kind = RetryHistories if seed < HISTORIES + FURTHER_HISTORIES + RETRY_HISTORIES else LoanHistories

@@ -270,8 +270,9 @@ class Leader:
         """The same since version 5, for these messages of one lane."""
         if self.deposed or self.summary is None:
             return
-        self.outbox.delivered(settle, is_awaited=not all(one.copy for one in run), has_more=has_more)
-        if settle.missing:  # the messages may be in another lane then
+        is_awaited = not all(one.copy for one in run)
+        self.outbox.delivered(settle, is_awaited=is_awaited, has_more=has_more)
+        if is_awaited or settle.missing:  # The messages of a missing target may be in another lane afterwards.
             self.summaries.awaited_seq = self.replication.last.seq + 1
         if not settle.instead and not all(one.redriven for one in run):
             self._results.dead_letter_wait.delivered(run[-1].number)

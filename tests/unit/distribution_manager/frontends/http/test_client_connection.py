@@ -104,7 +104,7 @@ class AtOnce(Echo):
 class Guard:
     """An authenticator that refuses everyone."""
 
-    def check_head(self, request: HttpRequest) -> None:
+    def check_head(self, request: HttpRequest, service: str = "sqs") -> None:
         raise SqsError(ACCESS_DENIED, "Who are you?")
 
     def authenticate(self, request: HttpRequest, service: str) -> Any:

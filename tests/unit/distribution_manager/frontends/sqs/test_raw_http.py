@@ -460,7 +460,7 @@ class Guard:
         self.heads = 0
         self.principal = Principal("AIDAME", "AIDAME", "me", "000000000000", [Grant(queues=("o*",))])
 
-    def check_head(self, request: HttpRequest) -> None:
+    def check_head(self, request: HttpRequest, service: str = "sqs") -> None:
         self.heads += 1
 
     def authenticate(self, request: HttpRequest, service: str) -> Principal:

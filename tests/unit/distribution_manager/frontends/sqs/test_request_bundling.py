@@ -70,7 +70,7 @@ class Endpoint:
 
         monkeypatch.setattr(manager, "submit", note)
 
-    def check_head(self, request: HttpRequest) -> Principal:
+    def check_head(self, request: HttpRequest, service: str = "sqs") -> Principal:
         return self._principals[request.headers["key"]]
 
     def authenticate(self, request: HttpRequest, service: str) -> Principal:
