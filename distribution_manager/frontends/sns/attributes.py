@@ -28,18 +28,21 @@ DOCUMENT_CHARACTERS_MAX = 30 * KIB
 
 _FEEDBACK = ("Application", "Firehose", "HTTP", "Lambda", "SQS")
 _ROLE = (
-    rf"|(?=.{{,{ARN_CHARACTERS_MAX}}}$)arn:aws[a-z-]*:iam::\d*:role/[!-~]+",
+    re.compile(rf"|(?=.{{,{ARN_CHARACTERS_MAX}}}$)arn:aws[a-z-]*:iam::[0-9]*:role/[!-~]+"),
     "{0}: {1} is not a valid role to allow SNS to write to Cloudwatch Logs",
 )
-_RATE = r"|\d\d?|100", "{0}: {1} value provided is not an integer between 0-100"
+_RATE = re.compile("|[0-9][0-9]?|100"), "{0}: {1} value provided is not an integer between 0-100"
 _PATTERNS = {
-    DEDUPLICATION: ("true|false", "{0}: Invalid value [{1}]. Must be true or false."),
-    SCOPE: ("Topic|MessageGroup", "Invalid {0}: {1}"),
-    SIZE: (r"[1-9]\d{,6}", f"{{0}}: {{1}} is not an integer between {SIZE_BYTES_MIN} and {MESSAGE_BYTES_MAX} bytes"),
-    "DisplayName": (rf"[^\x00-\x1f\x7f]{{,{DISPLAY_NAME_CHARACTERS_MAX}}}", "{0}"),
-    "KmsMasterKeyId": (f"[!-~]{{,{ARN_CHARACTERS_MAX}}}", "{0}: {1} is not the id, alias or ARN of a key"),
-    "SignatureVersion": ("1|2", "{0}: Invalid value '[{1}]'. Must be 1 or 2."),
-    "TracingConfig": ("PassThrough|Active", "Invalid tracing config value: {1}"),
+    DEDUPLICATION: (re.compile("true|false"), "{0}: Invalid value [{1}]. Must be true or false."),
+    SCOPE: (re.compile("Topic|MessageGroup"), "Invalid {0}: {1}"),
+    SIZE: (
+        re.compile("[1-9][0-9]{,6}"),
+        f"{{0}}: {{1}} is not an integer between {SIZE_BYTES_MIN} and {MESSAGE_BYTES_MAX} bytes",
+    ),
+    "DisplayName": (re.compile(rf"[^\x00-\x1f\x7f]{{,{DISPLAY_NAME_CHARACTERS_MAX}}}"), "{0}"),
+    "KmsMasterKeyId": (re.compile(f"[!-~]{{,{ARN_CHARACTERS_MAX}}}"), "{0}: {1} is not the id, alias or ARN of a key"),
+    "SignatureVersion": (re.compile("1|2"), "{0}: Invalid value '[{1}]'. Must be 1 or 2."),
+    "TracingConfig": (re.compile("PassThrough|Active"), "Invalid tracing config value: {1}"),
     **{f"{one}{outcome}FeedbackRoleArn": _ROLE for one in _FEEDBACK for outcome in ("Success", "Failure")},
     **{f"{one}SuccessFeedbackSampleRate": _RATE for one in _FEEDBACK},
 }
@@ -72,7 +75,7 @@ def stored(name: str, value: str, arn: str) -> dict[str, str]:
     if name not in _PATTERNS:
         raise AttributeValueError("AttributeName")
     text, (pattern, rule) = value.lower() if name == DEDUPLICATION else value, _PATTERNS[name]
-    is_valid = re.fullmatch(pattern, text, re.ASCII) and is_xml_text(text)
+    is_valid = pattern.fullmatch(text) and is_xml_text(text)
     if not is_valid or (name == SIZE and not SIZE_BYTES_MIN <= int(text) <= MESSAGE_BYTES_MAX):
         raise AttributeValueError(rule.format(name, excerpt(value)))
     if name in (DEDUPLICATION, SCOPE) and not arn.endswith(".fifo"):

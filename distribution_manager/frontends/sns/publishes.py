@@ -44,19 +44,24 @@ SUBJECT_CHARACTERS_MAX = 100
 _is_subject = re.compile(rf"[^\x00-\x1f\x7f-\x9f]{{1,{SUBJECT_CHARACTERS_MAX}}}").fullmatch
 _is_data_type = re.compile(r"(String|Number|Binary)(\..+)?").fullmatch
 _NAME_RULES = {
-    re.compile(pattern, re.ASCII | re.IGNORECASE | re.DOTALL).search: text
-    for pattern, text in {
-        r"\A\Z": "The message attribute name must not be empty.",
-        rf"\A.{{{ATTRIBUTE_NAME_CHARACTERS_MAX + 1}}}": "Length of message attribute name must be less than 256 bytes.",
-        r"\A\.": "Invalid message attribute name starting with character '.' was found.",
-        r"\.\Z": "Invalid message attribute name ending with character '.' was found.",
-        r"[^\w.-]": "Invalid non-alphanumeric character '#x{:X}' was found in the message attribute name. "
-        "Can only include alphanumeric characters, hyphens, underscores, or dots.",
-        r"\.\.": "Message attribute name can not have successive '.' character.",
-        r"\A(aws\.(?!sns\.|mm\.)|amazon\.)": "Message attribute names starting with 'AWS.' or 'Amazon.' are reserved.",
-        r"\Ashadowq\.": "Message attribute names starting with 'shadowq.' are options of tasks, which cannot be "
-        "published. Send the task to its queue.",
-    }.items()
+    re.compile(r"\Z").match: "The message attribute name must not be empty.",
+    re.compile(rf"(?s).{{{ATTRIBUTE_NAME_CHARACTERS_MAX + 1}}}").match: (
+        "Length of message attribute name must be less than 256 bytes."
+    ),
+    re.compile(r"\.").match: "Invalid message attribute name starting with character '.' was found.",
+    re.compile(r"\.\Z").search: "Invalid message attribute name ending with character '.' was found.",
+    re.compile(r"(?a)[^\w.-]").search: (
+        "Invalid non-alphanumeric character '#x{:X}' was found in the message attribute name. "
+        "Can only include alphanumeric characters, hyphens, underscores, or dots."
+    ),
+    re.compile(r"\.\.").search: "Message attribute name can not have successive '.' character.",
+    re.compile(r"(?i)aws\.(?!sns\.|mm\.)|amazon\.").match: (
+        "Message attribute names starting with 'AWS.' or 'Amazon.' are reserved."
+    ),
+    re.compile(r"(?i)shadowq\.").match: (
+        "Message attribute names starting with 'shadowq.' are options of tasks, which cannot be published. "
+        "Send the task to its queue."
+    ),
 }
 _NO_DEDUPLICATION_ID = RefusalReason.DEDUPLICATION_ID_MISSING.value.replace("queue", "topic")
 

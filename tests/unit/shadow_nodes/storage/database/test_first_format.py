@@ -134,7 +134,9 @@ def contents(replica: Replica) -> dict[str, Any]:
     return {
         "logged": logged,
         "messages": messages,
-        "outbox": [[one.number, message_id(*one.message_id), one.target, one.source] for one in state.outbox.messages],
+        "outbox": [
+            [one.number, message_id(*one.message_id), one.target, one.source] for one in state.outbox.messages.values()
+        ],
         "accepted": {source: state.accepted.last_of(outbox_name(source, state.outbox.id))},
     }
 
