@@ -32,10 +32,16 @@ def health_of(env: Environment, shard: ShardKey, record: ShardRecord, process: M
     if env.version < versions.PROBES:
         return Health(0, suspected, gone)
     impaired = links.report_of(process).impaired
-    delays_ms = (
-        DOWN_MS if has_no_vote(env, shard, one) else impaired[one.node].delay_ms if one.node in impaired else 0
-        for one in record.replicas
-    )
+    needs_proof = process != env.me and may_lose_sends(env, shard)
+
+    def delay_ms(replica: ReplicaId) -> int:
+        """A node that we no longer hear may have ended its quarantine, and be voting for the owner."""
+        is_outdated = needs_proof and replica.node in links.nodes and not _is_measured(env, replica.node)
+        if has_no_vote(env, shard, replica, by_quarantine=not is_outdated):
+            return DOWN_MS
+        return impaired[replica.node].delay_ms if replica.node in impaired else 0
+
+    delays_ms = map(delay_ms, record.replicas)
     heard = sum(node not in impaired or impaired[node].cause != SILENT for node in record.nodes)
     return Health(quorum_delay_ms(delays_ms), suspected, gone, heard < quorum(len(record.replicas)))
 
@@ -101,8 +107,8 @@ def _is_measured(env: Environment, node: str) -> bool:
     return env.linked(node) and probe.is_proven and not is_silent and probe.distance_ms < DOWN_MS
 
 
-def has_no_vote(env: Environment, shard: ShardKey, replica: ReplicaId) -> bool:
+def has_no_vote(env: Environment, shard: ShardKey, replica: ReplicaId, *, by_quarantine: bool = True) -> bool:
     link = env.links.nodes.get(replica.node)
     if link is None:
         return replica.node not in env.directory.nodes
-    return link.welcome.incarnation != replica.incarnation or shard in link.faults.quarantined
+    return link.welcome.incarnation != replica.incarnation or (by_quarantine and shard in link.faults.quarantined)
