@@ -32,7 +32,7 @@ class PatientTakeovers:
     def __init__(self, world: World) -> None:
         self._world = world
         self._answered_us: dict[tuple[str, str], float] = defaultdict(float)
-        """By manager and node: when the node last answered a probe, at the earliest."""
+        """By manager and node: when the node last answered a probe, at the earliest, or began the write it reported."""
         self._losses: dict[tuple[str, str], list[tuple[float, int]]] = defaultdict(list)
         """By manager and node: from when to when. Short ones are left out."""
         self._hasty: dict[tuple[str, str], tuple[str, str]] = {}
@@ -46,7 +46,8 @@ class PatientTakeovers:
         for one in messages if manager.core.env.linked(node) else ():
             if isinstance(one, Pong | Echo) and one.sent_at is not None:
                 answered_us = now_us - (manager.now().monotonic_ms - one.sent_at) * MS + there_us
-                since_us = min(self._answered_us[key], answered_us - getattr(one, "write_ms", 0) * MS)
+                answered_us -= getattr(one, "write_ms", 0) * MS
+                since_us = min(self._answered_us[key], answered_us)
                 if now_us - since_us >= PROMISED_US:
                     self._losses[key].append((since_us, now_us))
                 self._answered_us[key] = answered_us
