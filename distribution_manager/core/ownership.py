@@ -16,7 +16,7 @@ from distribution_manager.core.cluster.records import ManagerProcess, ShardRecor
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.failover.decision import Failure
 from distribution_manager.core.failover.detours import has_detour
-from distribution_manager.core.failover.evidence import health_of, may_lose_sends
+from distribution_manager.core.failover.evidence import health_of, is_outdone, may_lose_sends
 from distribution_manager.core.failover.succession import (
     can_be_claimed,
     failure_of,
@@ -150,6 +150,9 @@ class Ownership:
             return None
         if (is_others and not self._my_turn(shard, record, stagger_ms)) or stands_aside(env, shard, record):
             return None
+        is_displaced = ours and env.backoff.probation_is_new(shard, env.now.monotonic_ms)
+        if is_displaced and is_outdone(env, record.nodes, running_managers(env)):
+            return None  # etcd still names this manager. A new lock would undo the better manager's claim.
         failure = (latest and latest != env.me and failure_of(env, shard, record, latest)) or Failure.GONE
         replaces_one = is_others or had_successor or (ours and shard in self._given_up)
         granted = self._granted.pop(shard, None) == record.token and holder == env.me
@@ -233,7 +236,7 @@ class Ownership:
             env.directory.refute_hint(shard, holder)
             return
         runs = env.links.is_seen_running(holder) and not env.links.owner_gone(known[0], holder, env.now.monotonic_ms)
-        if runs and env.registered:
+        if runs and env.registered and not is_outdone(env, known[0].nodes, [holder]):  # It would take the shard back.
             self._take_if_lease_ended(shard, holder)
 
     def _take_if_lease_ended(self, shard: ShardKey, process: ManagerProcess) -> None:

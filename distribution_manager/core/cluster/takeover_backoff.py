@@ -41,6 +41,11 @@ class TakeoverBackoff:
     def is_on_probation(self, shard: ShardKey, now_ms: int) -> bool:
         return shard in self._probations and now_ms < self._probations[shard][0]
 
+    def probation_is_new(self, shard: ShardKey, now_ms: int) -> bool:
+        """Whether the rival that has displaced this manager may still be opening the shard."""
+        end_ms, length_ms = self._probations.get(shard, (-inf, 0))
+        return now_ms - (end_ms - length_ms) < SUCCESSOR_STAGGER_MS
+
     def moved(self, shard: ShardKey, node: str, now_ms: int) -> None:
         self._moves[shard] = node, now_ms
 
