@@ -250,13 +250,13 @@ class Deliveries:
                     hidden.pop(ids[key], None)
             elif isinstance(command, Receive) and isinstance(result, Batch):
                 is_short = len(result.messages) < command.max_messages and command.attempt <= 1
+                hidden |= {one.message_id: result.until_ms for one in result.messages}  # A repeat gets them again.
                 for identity in [
                     one for one, until_ms in hidden.items() if is_short and until_ms < applied.entry.now_ms
                 ]:
                     del hidden[identity]
                     self._check_prompt(history, identity, DEAD_LETTERS, applied.at_us)
                 ids |= {one.key: one.message_id for one in result.messages}
-                hidden |= {one.message_id: result.until_ms for one in result.messages}
         deleted = {ids[key] for op in history.of("delete", self._id_of(COPYING)) for key, _ in op.handles}
         for identity, stored in self._sent.items():
             self._check_count(history, identity, stored, DEAD_LETTERS, owed=False, fallback="")
