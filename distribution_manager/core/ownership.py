@@ -148,11 +148,9 @@ class Ownership:
         if self._follows_hint(shard, record) or is_running_rival(env, shard, record, holder):
             self._orphaned_since.pop(shard, None)
             return None
-        if (is_others and not self._my_turn(shard, record, stagger_ms)) or stands_aside(env, shard, record):
+        waits = not self._my_turn(shard, record, stagger_ms) if is_others else ours and self._gives_way(shard, record)
+        if waits or stands_aside(env, shard, record):
             return None
-        is_displaced = ours and env.backoff.probation_is_new(shard, env.now.monotonic_ms)
-        if is_displaced and is_outdone(env, record.nodes, running_managers(env)):
-            return None  # etcd still names this manager. A new lock would undo the better manager's claim.
         failure = (latest and latest != env.me and failure_of(env, shard, record, latest)) or Failure.GONE
         replaces_one = is_others or had_successor or (ours and shard in self._given_up)
         granted = self._granted.pop(shard, None) == record.token and holder == env.me
@@ -166,6 +164,12 @@ class Ownership:
             takeover = Takeover(env, shard, record, revision, granted=False, claim=claim, check=check)
             return self._take(takeover, failure.value if replaces_one else cause)
         return self._take(Takeover(env, shard, record, revision, granted=granted), cause)
+
+    def _gives_way(self, shard: ShardKey, record: ShardRecord) -> bool:
+        """etcd still names this manager, but a better one has just displaced it. A new lock would undo that claim."""
+        env = self._env
+        is_displaced = env.backoff.probation_is_new(shard, env.now.monotonic_ms)
+        return is_displaced and is_outdone(env, record.nodes, running_managers(env))
 
     def _replaced_epoch(self, shard: ShardKey, record: ShardRecord) -> int:
         return max(record.epoch, self._given_up.get(shard, 0))
