@@ -38,7 +38,9 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 REGIONS = ("a", "b", "c")
 WAIT_S = 120.0
 PAUSE_S = 0.05
-"""A publisher waits so long between its calls, which lets the consumers keep up."""
+"""A publisher waits so long between its calls."""
+BACKLOG_MAX = 200
+"""Publishers wait while a consumer is so many messages behind. On a busy machine it would otherwise never catch up."""
 CALLS_PER_PHASE = 5
 """Each publisher that can gets so many acknowledgements before, during and after a fault."""
 LARGE_BYTES = 200 * KIB
@@ -255,9 +257,14 @@ def test_the_region_of_the_owner_goes_dark(drill: Drill, tmp_path: Path, name: s
     def owner() -> str:
         return faults.region_of(cluster, faults.owner_of(cluster, TOPIC_PREFIX + name))
 
+    def publish(publisher: Publisher) -> None:
+        received = min(len(queue.received) for queue in queues if not queue.filter)
+        if sum(len(one.acknowledged) for one in publishers) - received < BACKLOG_MAX:
+            publisher.publish()
+
     with (
         drill.meanwhile([lambda queue=queue: queue.take(sqs) for queue in queues]),
-        drill.meanwhile([one.publish for one in publishers], PAUSE_S),
+        drill.meanwhile([lambda one=one: publish(one) for one in publishers], PAUSE_S),
     ):
         wait_for_flow(drill, publishers, queues)
         for _ in range(outages):
