@@ -6,6 +6,6 @@ tree, old in an editable install, and slow to read at every start.
 
 from __future__ import annotations
 
-VERSION = "0.5.0.dev0"
+VERSION = "0.6.0.dev0"
 PROGRAM = f"shadowq {VERSION}"
 """What ``--version`` prints."""

@@ -19,6 +19,7 @@ from shadow_nodes.core.machine import Machine
 from shadowq.protocol.commands import Configure, Upgrade, decode_entry, encode
 from tests.recorded_logs.further_histories import FurtherHistories, large_steps
 from tests.recorded_logs.loan_histories import LoanHistories
+from tests.recorded_logs.pause_histories import PauseHistories
 from tests.recorded_logs.retry_histories import RetryHistories
 from tests.recorded_logs.topic_histories import TopicHistories
 from tests.recorded_logs.workflow_histories import WorkflowHistories
@@ -33,7 +34,7 @@ RETRY_HISTORIES = 24
 """Since version 3."""
 LOAN_HISTORIES = 24
 """Since version 4."""
-WORKFLOW_HISTORIES, TOPIC_HISTORIES = 24, 12
+WORKFLOW_HISTORIES, TOPIC_HISTORIES, PAUSE_HISTORIES = 24, 12, 12
 """Since version 5."""
 LARGE_MESSAGES = 80
 STEPS = 60
@@ -80,7 +81,7 @@ def record(version: int, tree: Path) -> None:
     """Writes the version's file anew; a released one only gets more logs. ``tree``: an empty directory."""
     logs = [log.entries for log in load(version)] if _releases_of(version) else []
     count = HISTORIES + FURTHER_HISTORIES * (version > 1) + RETRY_HISTORIES * (version > 2)
-    count += LOAN_HISTORIES * (version > 3) + (WORKFLOW_HISTORIES + TOPIC_HISTORIES) * (version > 4)
+    count += LOAN_HISTORIES * (version > 3) + (WORKFLOW_HISTORIES + TOPIC_HISTORIES + PAUSE_HISTORIES) * (version > 4)
     logs += [make_log(version, seed) for seed in range(len(logs), count)]
     recorded = [RecordedLog(log, found) for log, found in zip(logs, compute(version, logs, tree), strict=True)]
     path_of(version).write_bytes(gzip.compress(msgspec.msgpack.encode(recorded), mtime=0))
@@ -90,7 +91,10 @@ def make_log(version: int, seed: int) -> list[bytes]:
     chance = random.Random(seed)
     seen, machine = Histories(fifo=bool(seed % 2)), Machine()
     is_large = seed == HISTORIES + FURTHER_HISTORIES - 1
-    if seed >= HISTORIES + FURTHER_HISTORIES + RETRY_HISTORIES + LOAN_HISTORIES + WORKFLOW_HISTORIES:
+    first_with_topics = HISTORIES + FURTHER_HISTORIES + RETRY_HISTORIES + LOAN_HISTORIES + WORKFLOW_HISTORIES
+    if seed >= first_with_topics + TOPIC_HISTORIES:
+        seen = PauseHistories(seed % 4 == 0, chance, machine)
+    elif seed >= first_with_topics:
         seen = TopicHistories(seen.fifo, chance, machine)
     elif seed >= HISTORIES + FURTHER_HISTORIES + RETRY_HISTORIES + LOAN_HISTORIES:
         seen = WorkflowHistories(seed % 4 == 0, chance, machine)
