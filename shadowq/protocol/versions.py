@@ -15,7 +15,7 @@ from __future__ import annotations
 from shadowq.protocol.errors import ProtocolError
 
 OLDEST = 1
-NEWEST = 5
+NEWEST = 6
 
 # --- release 0.2 -----------------------------------------------------------------------------------------------------
 
@@ -144,6 +144,11 @@ OUTBOX_LANES = 5
 """Each target of an outbox has a lane of its own, and all copies of a message share one row (machine/outbox.py)."""
 TOPICS = 5
 """There are topics (topics.py, Publish), and grants for them."""
+
+# --- release 0.6 -----------------------------------------------------------------------------------------------------
+
+PAUSED_RETENTION = 6
+"""No message expires during a pause (machine/retention_and_purge.py)."""
 
 
 class WrongReleaseError(ProtocolError):
