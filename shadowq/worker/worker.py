@@ -9,6 +9,7 @@ from typing import TypeVar
 
 from shadowq import v1
 from shadowq.client.backoff import Backoff
+from shadowq.protocol.dead_letter_queues import dead_letter_queue_name
 from shadowq.worker.client import Client
 from shadowq.worker.functions import Queue
 from shadowq.worker.handler import DEFAULT_BACKOFF, Handler, check_function, check_range
@@ -98,8 +99,7 @@ class Worker:
             raise ValueError(f"queue {name} has a handler already")
         numbers = {"MaxInFlight": max_in_flight, "MaxRate": max_rate, "StatusRetentionSeconds": results_s}
         attributes = {attribute: "" if number is None else str(number) for attribute, number in numbers.items()}
-        stem, fifo, _ = name.partition(".fifo")
-        queue = Queue(Declaration(name, dead_letter_queue or f"{stem}-dead{fifo}", attributes), weight, process)
+        queue = Queue(Declaration(name, dead_letter_queue or dead_letter_queue_name(name), attributes), weight, process)
         self.queues[name], self.handlers[name] = queue, queue.fallback
         return queue
 

@@ -1,0 +1,30 @@
+"""The dead-letter queue that ShadowQ makes for a task queue: its name and its attributes.
+
+Invariant: its messages are stored only in regions in which the task queue's own may be.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from hashlib import sha256
+
+from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX, RETENTION_SECONDS_MAX
+
+INHERITED = ("AllowedRegions", "ShadowFactor")
+"""The allowed regions may be too few for the default number of shadows, so that number goes with them."""
+DIGEST_CHARACTERS = 8
+
+
+def dead_letter_queue_name(queue: str) -> str:
+    """Returns NAME-dead, or NAME-dead.fifo. A name that would be too long is cut, and a digest keeps it unique."""
+    stem, fifo, _ = queue.partition(".fifo")
+    ending = f"-dead{fifo}"
+    if len(stem + ending) > QUEUE_NAME_CHARACTERS_MAX:
+        ending = f"-{sha256(queue.encode()).hexdigest()[:DIGEST_CHARACTERS]}{ending}"
+    return stem[: QUEUE_NAME_CHARACTERS_MAX - len(ending)] + ending
+
+
+def dead_letter_queue_attributes(source: Mapping[str, str]) -> dict[str, str]:
+    """Returns the attributes of a new dead-letter queue for a queue with the attributes ``source``."""
+    inherited = {name: source[name] for name in INHERITED if name in source} if source.get("AllowedRegions") else {}
+    return {"MessageRetentionPeriod": str(RETENTION_SECONDS_MAX), **inherited}
