@@ -28,6 +28,8 @@ class Clock:
         self.offset_ms = 0
         self.rate = 1.0
         self.boot_ms = 0
+        self.stood_ms = 0
+        """How long the monotonic clock has stood still in this life."""
 
 
 class Process:
@@ -79,7 +81,7 @@ class Process:
         self.life_number += 1
         self.alive = True
         self.paused = False
-        self.clock.boot_ms = self.env.boot_ms()
+        self.clock.boot_ms, self.clock.stood_ms = self.env.boot_ms(), 0
 
     def end_life(self) -> None:
         assert self.alive

@@ -506,6 +506,7 @@ class Faults(OutageFaults, ShardFaults):
             if process.paused and process.life_number == life_number:
                 lost_ms = (self.world.loop.now_us - began_us) // MS
                 process.clock.boot_ms -= lost_ms
+                process.clock.stood_ms += lost_ms
                 self.world.history.lost_ms += lost_ms
             resume()
 

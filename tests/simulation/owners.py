@@ -64,7 +64,9 @@ class Owners:
         self._offers.add((shard, record.attempt))
 
     def time_refused(self, shard: str, token: Token, node: str) -> None:
-        if self._world.nodes[node].clock.offset_ms < -CLOCK_SKEW_MAX_MS:
+        """A node rightly refuses the owner's time if either of its own clocks is further behind than they may be."""
+        clock = self._world.nodes[node].clock
+        if max(-clock.offset_ms, clock.stood_ms) > CLOCK_SKEW_MAX_MS:
             self._doubted.add((shard, token))
 
     def outcome_unknown(self, transaction: Transaction) -> None:
