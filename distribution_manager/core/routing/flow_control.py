@@ -126,7 +126,7 @@ class FlowControl:
             request.of_reserve, request.sent_ms = request.cost, self._env.now.monotonic_ms
             self._dispatch(request)
         elif decision is Decision.WAIT:
-            request.waiter = waiter
+            request.waiter, request.path_moved_ms = waiter, path.moved_ms
             if path.leaves_room:  # its window may be empty, so that no acknowledgement comes
                 self.opened[path] = None
             self._admission.count_backlog(flow, waiter.cost, path.bottleneck)
@@ -166,6 +166,7 @@ class FlowControl:
             return
         self._uncount(path, request)
         if acknowledged:
+            path.moved_ms += min(self._env.now.monotonic_ms - path.used_ms, STUCK_MS)
             path.used_ms, path.passed_ms = self._env.now.monotonic_ms, request.sent_ms
             path.window.acknowledged(request.cost, request.sent_ms, path.used_ms, bool(path.queue.flows))
         if self._stuck:

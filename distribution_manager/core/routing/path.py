@@ -29,6 +29,8 @@ class Path:
         """Whether it rests now and then: it is flooded, and one of the nodes lags."""
         self.used_ms = self.passed_ms = env.now.monotonic_ms
         """When the last acknowledgement came, and when its operation was sent."""
+        self.moved_ms = 0
+        """For how long in all it has been moving: the gaps between acknowledgements, as far as they were no outage."""
         self.alarm_ms = inf
         """When its queue is due to move on, after pacing or a rest."""
         self.bottleneck = Bottleneck(MANAGER_CPU, env.me.manager)
@@ -77,6 +79,8 @@ class PacedRequest(Request, kw_only=True):
     cost: int = 0
     sent_ms: int = 0
     queued_ms: int = 0
+    path_moved_ms: int = 0
+    """The path's ``moved_ms`` when the present wait began."""
     of_window: int = 0
     of_reserve: int = 0
 
@@ -85,4 +89,5 @@ class PacedRequest(Request, kw_only=True):
         """Its waits for paths that were moving. An outage is no queue."""
         if self.waiter is None or self.path is None:
             return self.queued_ms
-        return self.queued_ms + max(0, self.path.used_ms - self.waiter.since_ms - self.queued_ms)
+        waited_ms = max(0, self.path.used_ms - self.waiter.since_ms - self.queued_ms)
+        return self.queued_ms + min(waited_ms, self.path.moved_ms - self.path_moved_ms)
