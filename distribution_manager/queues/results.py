@@ -36,6 +36,7 @@ class RefusalReason(enum.Enum):
         "or while it had StatusRetentionSeconds."
     )
     NOT_WAITING = "Only a message that waits can be cancelled. This one is in flight, or has ended."
+    CANCELLED = "The task has been cancelled."
     ADOPTING = "The queue is indexing its messages. With millions of them, that takes minutes."
     OUTBOX_FULL = (
         "Too many messages of this queue are on their way to other queues, which are slow, full or unreachable. Try "
@@ -57,6 +58,7 @@ REASONS = {
     Refusal.FULL: RefusalReason.FULL,
     Refusal.UNKNOWN_MESSAGE: RefusalReason.UNKNOWN_MESSAGE,
     Refusal.NOT_WAITING: RefusalReason.NOT_WAITING,
+    Refusal.CANCELLED: RefusalReason.CANCELLED,
     Refusal.OUTBOX_FULL: RefusalReason.OUTBOX_FULL,
     Refusal.ADOPTING: RefusalReason.ADOPTING,
     Refusal.RETRIED: RefusalReason.RETRIED,

@@ -190,6 +190,8 @@ class OutboxMessage(Value, frozen=True):
     recipients: tuple[Recipient, ...] = ()
     """Only in an outbox, since version 5: instead of a target, each of these gets a copy."""
     heading: Heading | None = None
+    paused_ms: int = 0
+    """Since version 6: so much of the time since ``sent_ms`` does not count against a dead letter's retention."""
 
     def id_at_target(self, session: int, counter: int, place: int) -> tuple[int, int, int]:
         """Its message id in the target queue, where this operation's Accept has it at index ``place``."""
@@ -461,6 +463,12 @@ class Redrive(Value, frozen=True, tag=12):
     target: str = ""
     after: int = 0
     began_unix_ms: int = 0
+    permitted: tuple[str, ...] | None = None
+    """Since version 6: the step ends as DENIED at a dead letter from any other queue. None permits all."""
+
+
+DENIED = -1
+"""As ``Redriven.remaining``: see ``Redrive.permitted``."""
 
 
 OUTSIDE = "*"
@@ -555,7 +563,8 @@ class Act(enum.Enum):
 class Repair(Value, frozen=True, tag=19):
     """An operator's act on messages. ``handles``: see Delete. ``target``: a queue's name, for MOVE. Since version 2.
 
-    ``job``: if given, the queue remembers the job's greatest key, and skips keys up to it in later commands.
+    ``job``: if given, the queue remembers the job's greatest key, and skips keys up to it in later commands. Since
+    version 6 that holds only for RELEASE. For other acts it remembers the FIFO groups that the job has passed over.
     """
 
     act: Act
@@ -723,6 +732,8 @@ class Refusal(enum.IntEnum):
     """Too many messages wait to be passed on to other queues."""
     ADOPTING = 14
     """Repair, Cancel, Describe: not all messages are tasks yet. Each attempt adopts some."""
+    CANCELLED = 15
+    """Report: the task has been cancelled. Its lease goes on until its worker has stopped it. Since version 6."""
     CLOSED = 50
     """Offer: the shard takes no new messages."""
     FULL = 51

@@ -148,7 +148,13 @@ TOPICS = 5
 # --- release 0.6 -----------------------------------------------------------------------------------------------------
 
 PAUSED_RETENTION = 6
-"""No message expires during a pause (machine/retention_and_purge.py)."""
+"""A pause does not count against retention periods (machine/pauses.py, OutboxMessage.paused_ms)."""
+CANCELLED_FLIGHTS = 6
+"""A cancelled task keeps its FIFO group and its place in flight until its consumer stops (tasks/completion.py)."""
+ORDERED_REPAIRS = 6
+"""An operator's act that passes over a FIFO message in flight leaves the rest of its group (Repair.job)."""
+PERMITTED_REDRIVES = 6
+"""A move task returns dead letters only to the queues that its starter may send to (Redrive.permitted)."""
 
 
 class WrongReleaseError(ProtocolError):
