@@ -17,7 +17,7 @@ from distribution_manager.core.queue_config.task_options import DEPENDENCIES_MAX
 from distribution_manager.frontends.calls.callers import Call, Caller
 from distribution_manager.frontends.calls.errors import CallError, check_range, invalid, refused
 from distribution_manager.frontends.grpc.codec import content_of, invalid_task
-from distribution_manager.frontends.grpc.dependencies import Dependencies
+from distribution_manager.queues.dependencies import Dependencies
 from distribution_manager.queues.errors import InvalidMessageError, OverloadedError
 from distribution_manager.queues.message_validation import content_bytes
 from distribution_manager.queues.results import RefusalReason
