@@ -389,7 +389,12 @@ class QueueService(MessageCalls):
     # --- redriving: SQS calls it message move tasks ----------------------------------------------------------------
 
     async def start_redrive(
-        self, queue: QueueMetadata, destination: str, rate: int, invocation: Invocation = NO_INVOCATION
+        self,
+        queue: QueueMetadata,
+        destination: str,
+        rate: int,
+        invocation: Invocation = NO_INVOCATION,
+        permitted: tuple[str, ...] | None = None,
     ) -> RedriveTask:
         """Starts moving the queue's messages to another queue.
 
@@ -406,6 +411,7 @@ class QueueService(MessageCalls):
             rate=rate,
             started_ms=self.driver.now().clock_ms,
             to_move=sum(summary.held - summary.in_flight for summary in summaries.values()),
+            permitted=permitted,
         )
         await self._etcd.run(lambda: redrive_tasks.start_redrive(queue.queue_id, task))
         return task

@@ -313,7 +313,7 @@ def refusal_error(reason: RefusalReason, receipt: str = "") -> SqsError:  # noqa
             return SqsError(errors.RECEIPT_HANDLE_INVALID, text)
         case RefusalReason.RECEIPT_EXPIRED:
             return invalid_value(receipt, "ReceiptHandle", "The receipt handle has expired.")
-        case RefusalReason.UNKNOWN_MESSAGE | RefusalReason.NOT_WAITING:
+        case RefusalReason.UNKNOWN_MESSAGE | RefusalReason.NOT_WAITING | RefusalReason.CANCELLED:
             return invalid_value(receipt, "ReceiptHandle", reason.value)
         case RefusalReason.NOT_IN_FLIGHT:
             return SqsError(errors.MESSAGE_NOT_IN_FLIGHT, "The message referred to is not in flight.")
