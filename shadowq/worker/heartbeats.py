@@ -27,6 +27,7 @@ class AnswerCode(enum.IntEnum):
     OK = 0
     INVALID_ARGUMENT = 3
     RESOURCE_EXHAUSTED = 8
+    FAILED_PRECONDITION = 9
     INTERNAL = 13
     UNAVAILABLE = 14
 
@@ -90,9 +91,12 @@ class Reports(LeaseTable[TaskLease]):
             return
         if answer.code == AnswerCode.INVALID_ARGUMENT and lease.outcome and self._sent[lease][0] is lease.outcome:
             lease.outcome = within_older_limits(lease.outcome, answer.message)
-        self.answered(lease, refused=refused)
-        if refused and lease.receipt not in self.held:
-            lease.on_lost(answer.message)
+        # The lease of a cancelled task is renewed until its handler has stopped, so no other task takes its place.
+        is_cancelled = answer.code == AnswerCode.FAILED_PRECONDITION
+        self.answered(lease, refused=refused and not is_cancelled)
+        if is_cancelled or (refused and lease.receipt not in self.held):
+            on_lost, lease.on_lost = lease.on_lost, lambda _: None
+            on_lost(answer.message)
         elif lease.sent == lease.unsaved:
             lease.unsaved = ""
         else:

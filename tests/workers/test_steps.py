@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from datetime import date, timedelta
 
 import pytest
@@ -109,6 +110,25 @@ async def test_a_cluster_of_version_4_refuses_a_step_that_it_could_not_keep(shad
     ]:
         with pytest.raises(ClientError, match=text):
             submit()
+
+
+async def test_a_cancelled_thread_keeps_its_fifo_group_until_it_returns() -> None:
+    worker, ran, may_return = Worker(heartbeat_s=0.5), [], threading.Event()
+
+    @worker.queue("ordered.fifo").task()
+    def step(name: str) -> None:
+        ran.append(name)
+        may_return.wait(30)
+
+    first, second = (step.using(group="g", unique_key=name).submit(name) for name in ("first", "second"))
+    draining = asyncio.create_task(worker.drain())
+    await asyncio.to_thread(wait_for, lambda: ran, 30)
+    await first.acancel()
+    await asyncio.sleep(2.5)  # This is longer than a lease.
+    seen = list(ran), first.status().state
+    may_return.set()
+    assert await draining == []
+    assert (seen, second.status().state) == ((["first"], "cancelled"), "done")
 
 
 async def test_a_running_task_is_cancelled(client: Client) -> None:
