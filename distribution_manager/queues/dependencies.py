@@ -1,7 +1,7 @@
 """Refuses a task whose queue would take it, but could not let it follow those that it waits for.
 
-Model: a task whose dependency has failed is stored, and fails as it would a moment later. Since version 5 the queue
-keeps a task for as long as it waits, and the results that it needs, so only an unknown dependency is refused.
+Model: a task whose dependency has failed is stored, and fails as it would a moment later, unless the queue would drop
+it unasked. Since version 5 the queue keeps a task for as long as it waits, and the results that it needs.
 Invariant: before that, while the queue's attributes stay, the results that a task needs outlast that task.
 """
 
@@ -24,6 +24,8 @@ from shadowq.protocol.tasks import NO_OPTIONS, Phase, Status
 RETENTION = "MessageRetentionPeriod"
 RUN_MS_MIN = 30_000
 """Of a task's retention period, so much must be left when the delay of a dependency ends."""
+
+_FAILED = frozenset({Phase.DEAD_LETTERED, Phase.EXPIRED, Phase.CANCELLED, Phase.DROPPED})
 
 Reference = tuple[str, str]
 """(id or name, group)"""
@@ -73,8 +75,18 @@ class Dependencies:
                 f"Queue {queue.name} knows no task {name}{group and ' in group '}{group}. A task can wait only "
                 f"for those of its own queue and group, until {STATUS_RETENTION} after their end."
             )
+        drops_unasked = "RedrivePolicy" not in queue.attributes and "OnFailedDependency" not in queue.attributes
+        if other.phase in _FAILED and drops_unasked and not self.is_retry:  # a first attempt may have stored it
+            return (
+                f"Task {name} has ended as {other.phase.text}, so this one would be dropped. Give queue {queue.name} a "
+                "RedrivePolicy, or set its OnFailedDependency."
+            )
         if self.version >= versions.RESUMED_WORKFLOWS or other.phase > Phase.DONE:
             return ""
+        return self._problem_before_version_5(task, name, other, needs_result)
+
+    def _problem_before_version_5(self, task: Content, name: str, other: Status, needs_result: bool) -> str:
+        queue = self.queue
         expires_ms = self._due_ms(task) + 1000 * int(queue.attributes.get(RETENTION, DEFAULTS[RETENTION]))
         if other.phase is Phase.DELAYED and not other.reason and other.unix_ms + RUN_MS_MIN > expires_ms:
             return (

@@ -28,6 +28,7 @@ from distribution_manager.core.resend_detector import ResendDetector
 from distribution_manager.driver import Answer, ManagerDriver, Wait
 from distribution_manager.later import Later, OrCoroutine
 from distribution_manager.queues.consumer_registry import ConsumerRegistry
+from distribution_manager.queues.dependencies import Dependencies
 from distribution_manager.queues.errors import (
     InvalidMessageError,
     NoSuchQueueError,
@@ -44,7 +45,13 @@ from distribution_manager.queues.message_validation import (
     default_wait_ms,
     errors_of,
 )
-from distribution_manager.queues.option_validation import NEEDS_UPGRADE, may_ask
+from distribution_manager.queues.option_validation import (
+    NEEDS_UPGRADE,
+    Errors,
+    check_dependencies,
+    invalid_option,
+    may_ask,
+)
 from distribution_manager.queues.queue_lookup import QueueFinder
 from distribution_manager.queues.receipt_routing import Handle, handles_by_shard, set_outcomes
 from distribution_manager.queues.refused_attempts import RefusedAttempts
@@ -120,6 +127,8 @@ class MessageCalls(QueueFinder):
         principal: Principal,
         conditions: Mapping[str, str] = NO_CONDITIONS,
         invocation: Invocation = NO_INVOCATION,
+        *,
+        asks_for_dependencies: bool = False,
     ) -> Later[SendOutcomes]:
         """One outcome for each message, in order: an invalid message fails alone.
 
@@ -127,10 +136,12 @@ class MessageCalls(QueueFinder):
         InvalidMessageError if the messages are too many or too large together, and OperationRefusedError.
         ``conditions``: for the permission to send to a message's reply queue. Raises AccessDeniedError.
         ``invocation``: a retry stores nothing that an earlier attempt has stored, and gets the outcomes of that.
+        ``asks_for_dependencies``: the front end has not checked that the queue knows them.
         """
         errors = errors_of(queue, messages)
         if any(errors) or may_ask(messages) or (queue.shards > 1 and queue.fifo):
-            return Later.of(self._sort_and_send(queue, messages, errors, (principal, conditions), invocation))
+            send = partial(self._sort_and_send, asks_for_dependencies=asks_for_dependencies)
+            return Later.of(send(queue, messages, errors, (principal, conditions), invocation))
         return self.send_checked(queue, messages, principal, invocation)
 
     def send_checked(
@@ -188,6 +199,8 @@ class MessageCalls(QueueFinder):
         errors: list[InvalidMessageError | None],
         asker: Asker,
         invocation: Invocation,
+        *,
+        asks_for_dependencies: bool,
     ) -> SendOutcomes:
         """Some messages are invalid, or tasks, or belong to different shards."""
         principal, conditions = asker
@@ -195,22 +208,37 @@ class MessageCalls(QueueFinder):
         if may_ask(messages):
             valid = await self._task_checks.messages(queue, messages, errors, asker)
             command = Submit if any(content.task for content in valid) else Send
-        if any(errors):
-            valid = [message for message, error in zip(valid, errors, strict=True) if error is None]
-        charge(principal, valid)
         try:
+            if asks_for_dependencies:
+                await self._ask_for_dependencies(queue, valid, errors, principal)
+            if any(errors):
+                valid = [message for message, error in zip(valid, errors, strict=True) if error is None]
+            charge(principal, valid)
             if queue.shards > 1 and queue.fifo:
                 sent = await self._send_by_group(queue, command(valid), principal)
             else:
                 whole = self._send_command(command, queue, valid, invocation)
                 sent = await self._send_valid(queue, whole, [error is not None for error in errors], principal)
         except NoSuchQueueError:
-            return await self.send(await self.successor(queue), messages, principal, conditions, invocation)
+            again = partial(self.send, asks_for_dependencies=asks_for_dependencies)
+            return await again(await self.successor(queue), messages, principal, conditions, invocation)
         if len(sent) == len(messages):
             pairs = zip(sent, errors, strict=True)
             return [(error or one) if one is RefusalReason.SKIPPED else one for one, error in pairs]
         outcomes = iter(sent)
         return [next(outcomes) if error is None else error for error in errors]
+
+    async def _ask_for_dependencies(
+        self, queue: QueueMetadata, messages: list[Content], errors: Errors, principal: Principal
+    ) -> None:
+        """Adds to ``errors`` the tasks that could not follow their dependencies, and those that wait for these."""
+        tasks = {place: one for place, one in enumerate(messages) if one.task and errors[place] is None}
+        if any(one.task and one.task.after for one in tasks.values()):
+            describe = partial(self.describe, queue, principal=principal, brief=True)
+            problems = await Dependencies(queue, describe, self.unix_ms, False, self.version).problems(tasks)
+            for place, problem in problems.items():
+                errors[place] = invalid_option(messages[place], "after", problem)
+            check_dependencies(messages, errors, fifo=queue.fifo)
 
     async def _send_valid(
         self, queue: QueueMetadata, command: Send, failed: list[bool], principal: Principal
@@ -644,6 +672,10 @@ class MessageCalls(QueueFinder):
         For operators: the queue keeps a row for each such send, for JOB_KEPT_MS. FIFO's deduplication does not apply.
         """
         self.check_upgraded()
+        errors: Errors = [None]
+        await self._ask_for_dependencies(queue, [content], errors, INTERNAL)
+        if errors[0] is not None:
+            raise errors[0]
         command = Accept(f"send/{message_id(*identity)}", [OutboxMessage(1, identity, content, 0, "")], after=0)
         await self.execute(queue, shard_of_group(queue, content.group_id), command, INTERNAL)
 

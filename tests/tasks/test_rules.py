@@ -155,9 +155,30 @@ def test_the_queue_says_what_follows_a_failed_dependency(sqs: Any, fifo: bool, r
         entry("a", "g", name="a"), entry("b", "g", name="b", after="a"), entry("c", "g", name="c", after="b")
     )
     queue.cancel("a g")
-    late, missing = queue.send("d", "g", after="a"), queue.send("e", "another", after="b")
-    assert {queue.status(one)["state"] for one in ("b g", "c g", late, missing)} == {state}
+    late = queue.send("d", "g", after="a")
+    assert list(queue.send_batch(entry("e", "another", after="b"))) == ([] if rule == "run" else [0])
+    assert {queue.status(one)["state"] for one in ("b g", "c g", late)} == {state}
     assert bodies(queue.receive()) == (list("be" if fifo else "bde") if rule == "run" else [])
+
+
+@pytest.mark.parametrize("fifo", [False, True])
+def test_a_send_is_refused_if_its_dependency_would_drop_it(sqs: Any, fifo: bool) -> None:
+    queue = Queue(sqs, fifo=fifo, StatusRetentionSeconds=600)
+    with pytest.raises(ClientError, match=r"InvalidParameterValue.*knows no task mistyped"):
+        queue.send("x", "g", after="mistyped")
+    failed = queue.send_batch(
+        entry("a", "g", name="a"),
+        entry("b", "g", name="b", after="a,mistyped"),
+        entry("c", "g", after="b"),
+        entry("d", "g", after="a"),
+    )
+    assert (list(failed), "knows no task" in failed[1], "is refused" in failed[2]) == ([1, 2], True, True)
+    assert bodies(queue.receive(1)) == ["a"]
+    queue.cancel(queue.send("e", "g", name="e") + " g")
+    with pytest.raises(ClientError, match=r"ended as cancelled.*RedrivePolicy"):
+        queue.send("x", "g", after="e")
+    queue.set(OnFailedDependency="drop")
+    assert queue.status(queue.send("x", "g", after="e"))["state"] == "dropped"
 
 
 def test_a_batch_loses_only_its_cycles_and_what_depends_on_refused_entries(sqs: Any) -> None:

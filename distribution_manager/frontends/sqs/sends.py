@@ -54,8 +54,12 @@ def send_message(call: Call, queue: QueueMetadata, request: SendMessageRequest) 
             raise result
         return result
 
-    invocation = call.invocation(_essence(prepared))
-    return call.queues.send(queue, [prepared[0]], call.principal, call.conditions, invocation).then(answer)
+    return _send(call, queue, [prepared[0]], _essence(prepared)).then(answer)
+
+
+def _send(call: Call, queue: QueueMetadata, contents: list[Content], essence: str) -> Later[SendOutcomes]:
+    invocation = call.invocation(essence)
+    return call.queues.send(queue, contents, call.principal, call.conditions, invocation, asks_for_dependencies=True)
 
 
 def _essence(prepared: Prepared) -> str:
@@ -138,9 +142,7 @@ def send_message_batch(
 
     if not prepared:
         return Later.done(answer([]))
-    contents = [one[0] for one in prepared]
-    invocation = call.invocation("\n".join([_essence(one) for one in prepared]))
-    return call.queues.send(queue, contents, call.principal, call.conditions, invocation).then(answer)
+    return _send(call, queue, [one[0] for one in prepared], "\n".join([_essence(one) for one in prepared])).then(answer)
 
 
 def _prepare_entries(
