@@ -3,8 +3,8 @@
 Model: the tasks are in etcd (metadata/redrive_tasks.py), so that after a failover the next owner goes on with them.
 Each step is a replicated ``Redrive`` command. It puts messages into the queue's outbox, and the owner delivers them
 from there, each once.
-Invariant: a task ends as COMPLETED only after its last message has been delivered. Its count of moved messages may be
-too low after a manager has died. No message is lost or moved twice.
+Invariant: a task ends as COMPLETED only after its last message has been delivered, and waits for a target that is down.
+Its count of moved messages may be too low after a manager has died. No message is lost or moved twice.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from distribution_manager.core.metadata.redrive_tasks import CANCELLED, CANCELLI
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.queues.errors import NoSuchQueueError
 from distribution_manager.queues.service import QueueService
-from shadowq.protocol.commands import Redrive, Redriven, ShardKey
+from shadowq.protocol.commands import DENIED, Redrive, Redriven, ShardKey
 from shadowq.protocol.errors import RejectedError
 from shadowq.protocol.limits import CHECKPOINT_COPIED_BYTES_MAX
 
@@ -35,11 +35,13 @@ RECORD_SECONDS = 1.0
 """How often the count of moved messages is written to etcd."""
 PAUSE_SECONDS_MIN = 0.02
 PAUSE_SECONDS_MAX = 1.0
-STUCK_SECONDS_MAX = 60.0
-"""If the outbox does not change for this long, the queue that its messages go to has been deleted."""
 
 QUEUE_MISSING = "AWS.SimpleQueueService.NonExistentQueue"
 SOURCE_UNKNOWN = "CouldNotDetermineMessageSource"
+SOURCE_DENIED = (
+    "AccessDenied: the caller may not send to the queue that a dead letter comes from. Give a DestinationArn, use a "
+    "key that may, or run shadowq messages redrive."
+)
 
 log = logging.getLogger(__name__)
 
@@ -99,10 +101,6 @@ class RedriveRunner:
     def exists(self, queue_name: str) -> bool:
         return queue_name in self._directory.unreadable_queues() or self._directory.queue(queue_name) is not None
 
-    def any_unreadable(self) -> bool:
-        """Whether etcd has a queue whose records cannot be read. Undelivered messages may be for such a queue."""
-        return bool(self._directory.unreadable_queues())
-
 
 class _RedriveRun:
     """Runs one task while this manager owns its queue."""
@@ -115,8 +113,6 @@ class _RedriveRun:
         self._moved = task.moved
         self._written = task.moved
         self._written_s = 0.0
-        self._outbox_before = 0
-        self._outbox_changed_s = 0.0
         self._after: dict[ShardKey, int] = {}
         """In each shard, the key of the message after which the next ``Redrive`` goes on."""
         self._left: dict[ShardKey, int] = {}
@@ -129,7 +125,6 @@ class _RedriveRun:
 
     async def run(self) -> None:
         """Raises QueueUnavailableError. The queue's owner then starts the task again."""
-        self._outbox_changed_s = self._clock()
         pause_s = PAUSE_SECONDS_MIN
         while (task := self._runner.owned_task(self._queue, self._task.task)) is not None:
             self._task = task
@@ -155,11 +150,6 @@ class _RedriveRun:
             return True, False
         summaries = await self._queues.summarize_all(self._queue)
         outbox = sum(summary.moving for summary in summaries.values())
-        if outbox != self._outbox_before or self._runner.any_unreadable():
-            self._outbox_before, self._outbox_changed_s = outbox, self._clock()
-        elif outbox and self._clock() - self._outbox_changed_s > STUCK_SECONDS_MAX:
-            await self._end(FAILED, QUEUE_MISSING)
-            return True, False
         average_bytes = max((one.held_bytes // one.held for one in summaries.values() if one.held), default=0)
         self._outbox_max = max(1, min(OUTBOX_MAX, OUTBOX_BYTES_MAX // max(1, average_bytes)))
         if outbox > self._outbox_max:
@@ -167,6 +157,9 @@ class _RedriveRun:
         for shard, summary in summaries.items():
             self._left.setdefault(shard, summary.held)
         moved = await self._move([shard for shard, summary in summaries.items() if summary.held and self._left[shard]])
+        if moved.remaining == DENIED:
+            await self._end(FAILED, SOURCE_DENIED)
+            return True, False
         if moved.count or outbox:
             self._empty_rounds = 0
         if moved.count or moved.remaining or outbox:
@@ -178,10 +171,13 @@ class _RedriveRun:
         count = remaining = through = 0
         for shard in shards:
             task, wanted = self._task, min(self._batch() - count, self._left[shard])
-            command = Redrive(task.task, wanted, task.destination, self._after.get(shard, 0), task.started_ms)
+            after = self._after.get(shard, 0)
+            command = Redrive(task.task, wanted, task.destination, after, task.started_ms, task.permitted)
             _, _, moved = await self._queues.execute(self._queue, shard, command, INTERNAL)
             assert isinstance(moved, Redriven), "a Redrive is answered by Redriven"
             self._moved += moved.count
+            if moved.remaining == DENIED:
+                return moved
             self._left[shard] -= moved.count
             self._after[shard] = moved.through
             count, remaining, through = count + moved.count, remaining + moved.remaining, through or moved.through
@@ -222,9 +218,8 @@ class _RedriveRun:
         moved = self._moved
 
         def change(task: RedriveTask) -> RedriveTask:
-            return msgspec.structs.replace(
-                task, status=status or task.status, moved=max(task.moved, moved), failure=failure
-            )
+            task = msgspec.structs.replace(task, moved=max(task.moved, moved))
+            return msgspec.structs.replace(task, status=status, failure=failure, permitted=None) if status else task
 
         await self._queues.change_redrive(self._queue, self._task.task, change)
         self._written, self._written_s = moved, self._clock()

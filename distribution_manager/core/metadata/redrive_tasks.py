@@ -35,6 +35,7 @@ class RedriveTask(StoredRecord, frozen=True):
     """``destination``: a queue's name; "" sends each message back to the queue that it came from.
 
     ``rate``: messages per second at most; 0 for no limit. ``to_move``: how many messages the queue had at the start.
+    ``permitted``, since version 6 and while it is active: the queues to which messages may go back; None for all.
     """
 
     task: str
@@ -45,6 +46,7 @@ class RedriveTask(StoredRecord, frozen=True):
     moved: int = 0
     status: str = RUNNING
     failure: str = ""
+    permitted: tuple[str, ...] | None = None
 
     @property
     def active(self) -> bool:

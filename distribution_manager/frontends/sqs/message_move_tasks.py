@@ -9,9 +9,11 @@ https://docs.aws.amazon.com/AWSSimpleQueueService/latest/APIReference/API_StartM
 from __future__ import annotations
 
 import base64
+from contextlib import suppress
 
 import msgspec
 
+from distribution_manager.access.access_control import AccessDeniedError
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.metadata.redrive_tasks import RedriveTask
 from distribution_manager.core.queue_config import queue_attributes as meaning
@@ -30,11 +32,14 @@ from distribution_manager.frontends.sqs.models import (
 from distribution_manager.frontends.sqs.request_parameters import check_range
 from distribution_manager.queues.attribute_validation import is_queue_arn
 from distribution_manager.queues.errors import NoSuchRedriveError, RedriveRunningError
+from shadowq.protocol import versions
 from shadowq.protocol.answers import decode_json
 from shadowq.protocol.errors import ProtocolError
 
 RATE_MAX = 500
 LISTED_MAX = 10
+FORMER_SOURCES_MAX = 200
+"""Besides the present sources, a task remembers so many of the queues to which its caller may send."""
 HANDLE_CHARACTERS_MAX = 2_048
 
 
@@ -68,7 +73,8 @@ async def start_message_move_task(call: Call, request: StartMessageMoveTaskReque
         call.check_permission(destination.name, destination, "SendMessage")
     try:
         destination_name = destinations[0].name if request.destination_arn else ""
-        task = await call.queues.start_redrive(source, destination_name, rate or 0, call.begin_change())
+        permitted = None if destination_name else _permitted(call, destinations)
+        task = await call.queues.start_redrive(source, destination_name, rate or 0, call.begin_change(), permitted)
     except RedriveRunningError as error:
         raise invalid_parameter(
             "There is already a task running. Only one active task is allowed for a source queue arn at a given time."
@@ -133,6 +139,20 @@ async def _queue(call: Call, arn: str | None, parameter: str, action: str = "") 
             errors.RESOURCE_NOT_FOUND, f"The resource that you specified for the {parameter} parameter doesn't exist."
         )
     return queue
+
+
+def _permitted(call: Call, sources: list[QueueMetadata]) -> tuple[str, ...] | None:
+    """The queues to which the caller may return dead letters; None for all. These may come from former sources, too."""
+    if not call.queues.access.enforced or call.queues.version < versions.PERMITTED_REDRIVES:
+        return None
+    queues, others = call.queues.list_queues(), list[str]()
+    for queue in queues:
+        with suppress(AccessDeniedError):
+            call.check_permission(queue.name, queue, "SendMessage")
+            others.append(queue.name)
+    if len(others) == len(queues):
+        return None
+    return tuple(sorted({*(queue.name for queue in sources), *others[:FORMER_SOURCES_MAX]}))
 
 
 def _check_destination(source: QueueMetadata, destination: QueueMetadata) -> None:

@@ -10,7 +10,7 @@ from shadow_nodes.core.machine.backlog.message import Message
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import completion, enqueue, retention
 from shadow_nodes.core.machine.tasks.task_index import Task
-from shadowq.protocol.commands import Redrive, Redriven
+from shadowq.protocol.commands import DENIED, Redrive, Redriven
 from shadowq.protocol.tasks import Phase
 
 EXAMINED_PER_REDRIVE_MAX = 10_000
@@ -24,6 +24,8 @@ def redrive(state: State, command: Redrive) -> Redriven:
     ``Redriven.remaining`` is 0 once a later Redrive of the task could move nothing more. If it is not 0 although
     nothing was moved, the task has to wait for outbox messages to be settled, or for messages in flight.
     """
+    if command.permitted is not None:
+        state.enter_task_mode()  # a tail does not show a dead letter without giving it up
     if state.task_mode:
         return _redrive_tasks(state, command)
     if command.target:
@@ -51,7 +53,7 @@ def _has_blocked(state: State, command: Redrive) -> bool:
 def _redrive_all(state: State, command: Redrive) -> tuple[int, bool]:
     """Returns (how many were moved, whether no visible message is left)."""
     order, now_ms = state.order, state.now_ms
-    horizon_ms = now_ms - state.settings.retention_ms
+    horizon_ms = state.horizon_ms
     count = 0
     exhausted = False
     while count < command.max_messages and state.budget:
@@ -97,7 +99,7 @@ def _return_to_source(state: State, message: Message, command: Redrive) -> bool:
     """Moves a dead letter into the outbox. Returns False if it has expired, and is deleted instead."""
     assert message.source, "only dead letters have a source"
     state.budget -= 1
-    if message.sent_ms <= state.now_ms - state.settings.retention_ms:
+    if message.sent_ms <= state.horizon_ms:
         state.drop(message)
         return False
     state.redrive(message, message.source, command.began_unix_ms)
@@ -120,6 +122,8 @@ def _redrive_tasks(state: State, command: Redrive) -> Redriven:
         if retention.is_over(state, task):
             retention.review(state, task)
         elif target and task.phase is Phase.READY and not _would_overtake(state, task, command):
+            if command.permitted is not None and target not in command.permitted:
+                return Redriven(count, DENIED)
             outgoing = state.outbox_message(task, target, redriven=True, began_unix_ms=command.began_unix_ms)
             state.outbox.put(outgoing, state.settings.fifo)
             completion.end(state, task, Phase.MOVED)

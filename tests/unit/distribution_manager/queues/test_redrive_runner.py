@@ -2,50 +2,62 @@
 
 from __future__ import annotations
 
-import asyncio
+from functools import partial
+from itertools import count
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
+from msgspec.structs import replace
+
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.metadata.redrive_tasks import FAILED, RedriveTask
-from distribution_manager.queues.redrive_runner import STUCK_SECONDS_MAX, _RedriveRun
-from shadowq.protocol.commands import Redriven
+from distribution_manager.queues.redrive_runner import SOURCE_DENIED, _RedriveRun
+from shadowq.protocol.commands import DENIED, Redriven
 from shadowq.protocol.limits import CHECKPOINT_COPIED_BYTES_MAX, MIB
 
 QUEUE = QueueMetadata(queue_id=f"{7:016x}", name="dead")
 TASK = RedriveTask(task="1")
+RUNNER: Any = SimpleNamespace(exists=lambda name: True)
 
 
 class Queues:
-    """A queue service with messages in the outbox that no queue accepts."""
-
     def __init__(self) -> None:
-        self.ended = ""
+        self.ended: RedriveTask | None = None
 
     async def summarize_all(self, queue: QueueMetadata) -> Any:
-        return {queue.home: SimpleNamespace(moving=5, ready=0, held=0)}
-
-    async def execute(self, queue: QueueMetadata, shard: str, command: Any, principal: Any) -> Any:
-        return 1, 1, Redriven(0, 0)
+        return {queue.home: SimpleNamespace(moving=0, ready=5, held=5, held_bytes=5)}
 
     async def change_redrive(self, queue: QueueMetadata, task: str, change: Any) -> None:
-        self.ended = change(TASK).status
+        self.ended = change(replace(TASK, permitted=("mine",)))
 
 
-async def test_a_task_fails_only_if_the_target_queue_is_certainly_deleted() -> None:
-    unreadable = True
-    runner: Any = SimpleNamespace(exists=lambda name: True, any_unreadable=lambda: unreadable)
-    queues: Any = Queues()
-    redrive = _RedriveRun(runner, queues, QUEUE, TASK)
-    long_ago_s = asyncio.get_running_loop().time() - STUCK_SECONDS_MAX - 1
-    await redrive._step()
-    redrive._outbox_changed_s = long_ago_s
-    assert await redrive._step() == (False, False), "the target may be a queue with unreadable records"
-    unreadable = False
-    assert await redrive._step() == (False, False), "the timeout starts again once all records are readable"
-    redrive._outbox_changed_s = long_ago_s
+@pytest.mark.parametrize("held", [0, 1_000_000], ids=["the target is down", "it moves as many as arrive"])
+async def test_a_task_goes_on_while_its_outbox_keeps_its_length(held: int) -> None:
+    class Steady(Queues):
+        async def summarize_all(self, queue: QueueMetadata) -> Any:
+            return {queue.home: SimpleNamespace(moving=100, ready=held, held=held, held_bytes=held)}
+
+        async def execute(self, queue: QueueMetadata, shard: str, command: Any, principal: Any) -> Any:
+            return 1, 1, Redriven(command.max_messages, held)
+
+    queues: Any = Steady()
+    redrive = _RedriveRun(RUNNER, queues, QUEUE, TASK)
+    redrive._clock = partial(next, count(0.0, 3_600.0))
+    assert [await redrive._step() for _ in range(5)] == 5 * [(False, held > 0)]
+    assert queues.ended is None
+
+
+async def test_a_task_fails_at_a_dead_letter_that_it_may_not_return() -> None:
+    class Denying(Queues):
+        async def execute(self, queue: QueueMetadata, shard: str, command: Any, principal: Any) -> Any:
+            assert command.permitted == ("mine",)
+            return 1, 1, Redriven(2, DENIED)
+
+    queues: Any = Denying()
+    redrive = _RedriveRun(RUNNER, queues, QUEUE, replace(TASK, permitted=("mine",)))
     assert await redrive._step() == (True, False)
-    assert queues.ended == FAILED
+    assert queues.ended == replace(TASK, status=FAILED, failure=SOURCE_DENIED, moved=2)
 
 
 async def test_a_task_moves_large_messages_a_few_at_a_time() -> None:
@@ -59,9 +71,8 @@ async def test_a_task_moves_large_messages_a_few_at_a_time() -> None:
             summary.moving += command.max_messages
             return 1, 1, Redriven(command.max_messages, 1)
 
-    runner: Any = SimpleNamespace(exists=lambda name: True, any_unreadable=lambda: False)
     queues: Any = LargeMessages()
-    redrive = _RedriveRun(runner, queues, QUEUE, TASK)
+    redrive = _RedriveRun(RUNNER, queues, QUEUE, TASK)
     for _ in range(20):
         await redrive._step()
     assert 0 < summary.moving * MIB < CHECKPOINT_COPIED_BYTES_MAX

@@ -20,6 +20,7 @@ from distribution_manager.core.cluster.records import AccessKeyRecord, Grant, Un
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.handler import SqsEndpoint
+from shadowq.protocol import versions
 
 ACCOUNT, OTHER = "000000000000", "111122223333"
 SECRET = "a-secret-of-some-length"
@@ -263,6 +264,20 @@ def test_operations_that_need_several_permissions(client: Client, url: str) -> N
     set_policy(client, url, allow({"AWS": f"arn:aws:iam::{ACCOUNT}:user/mover"}, "sqs:*Message"))
     mover.start_message_move_task(SourceArn=ARN)
     refused("AccessDenied", client("sender").list_message_move_tasks, SourceArn=ARN)
+
+
+@pytest.mark.parametrize("is_denied", [False, True])
+def test_a_move_task_knows_where_its_caller_may_send(door: Door, client: Client, url: str, is_denied: bool) -> None:
+    admin, policy = client("admin"), json.dumps({"deadLetterTargetArn": ARN, "maxReceiveCount": 1})
+    admin.create_queue(QueueName="fed", Attributes={"RedrivePolicy": policy})
+    admin.create_queue(QueueName="former")
+    closed = admin.create_queue(QueueName="closed")["QueueUrl"]
+    if is_denied:
+        set_policy(client, closed, allow("*", "sqs:SendMessage", "Deny", Resource=ARN.replace("orders", "closed")))
+    door.server.manager.core.env.version = versions.PERMITTED_REDRIVES
+    admin.start_message_move_task(SourceArn=ARN)
+    (tasks,) = door.server.manager.core.directory.redrives.values()
+    assert tasks.active().permitted == (("fed", "former", "orders", "other") if is_denied else None)
 
 
 def test_a_policy_can_allow(client: Client, url: str) -> None:
