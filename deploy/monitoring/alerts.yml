@@ -16,12 +16,12 @@ groups:
         annotations:
           summary: 'Queue {{ $labels.queue }}: the oldest message has waited for {{ $value | humanizeDuration }}'
           runbook: docs/alerts.md#shadowqmessageswait
-      - alert: ShadowQPausedQueueExpires
+      - alert: ShadowQLongPause
         expr: max by (queue) (last_over_time(shadowq_queue_paused_retention_ratio[2m])) > 0.5
-        labels: {severity: critical}
+        labels: {severity: warning}
         annotations:
-          summary: 'Queue {{ $labels.queue }} is paused, and its oldest message has used {{ $value | humanizePercentage }} of the retention period'
-          runbook: docs/alerts.md#shadowqpausedqueueexpires
+          summary: 'Queue {{ $labels.queue }} is still paused, and its oldest message has waited for {{ $value | humanizePercentage }} of a retention period'
+          runbook: docs/alerts.md#shadowqlongpause
       - alert: ShadowQDeadLetters
         expr: max by (queue) (last_over_time(shadowq_queue_dead_letters[2m])) > 0
         for: 1m

@@ -29,14 +29,14 @@ tests:
       - {series: 'shadowq_queue_paused_retention_ratio{queue="orders",instance="m1"}', values: 0+0.025x24 stale}
     alert_rule_test:
       - {alertname: ShadowQMessagesWait, eval_time: 6m}
-      - {alertname: ShadowQPausedQueueExpires, eval_time: 4m}
-      - alertname: ShadowQPausedQueueExpires
+      - {alertname: ShadowQLongPause, eval_time: 4m}
+      - alertname: ShadowQLongPause
         eval_time: 7m
         exp_alerts:
-          - exp_labels: {severity: critical, queue: orders}
+          - exp_labels: {severity: warning, queue: orders}
             exp_annotations:
-              summary: Queue orders is paused, and its oldest message has used 60% of the retention period
-              runbook: docs/alerts.md#shadowqpausedqueueexpires
+              summary: Queue orders is still paused, and its oldest message has waited for 60% of a retention period
+              runbook: docs/alerts.md#shadowqlongpause
 
   - name: a takeover interrupts no alert about a queue, and counts no message twice
     interval: 15s

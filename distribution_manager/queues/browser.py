@@ -80,8 +80,9 @@ class Job(msgspec.Struct, frozen=True):
 class Step(msgspec.Struct):
     """What one step has seen and done. ``cursor`` None: the end. ``held``: all messages of the queue.
 
-    Of the matches, ``done`` were acted on. ``in_flight``: a consumer has them. ``gone``: they had just left the queue.
-    ``without_source``: they are no dead letters, or their queue does not exist. ``waiting``: why it got no further.
+    Of the matches, ``done`` were acted on. ``in_flight``: a consumer has them, or an earlier match of their FIFO group.
+    ``gone``: they had just left the queue. ``without_source``: they are no dead letters, or their queue does not exist.
+    ``waiting``: why it got no further.
     """
 
     cursor: Cursor | None
@@ -198,9 +199,10 @@ class MessageBrowser:
             step.in_flight += outcomes.count(Refusal.NOT_WAITING) + outcomes.count(Refusal.HANDLE_EXPIRED)
 
     async def _outcomes(self, queue: QueueMetadata, job: Job, target: str, found: list[Found]) -> list[Refusal | None]:
+        is_ordered = queue.fifo and self._driver.cluster.version >= versions.ORDERED_REPAIRS
         if job.dry_run:
             takes = job.verb not in {"copy", "release"}
-            return [Refusal.NOT_WAITING if takes and _has_consumer(one) else None for one in found]
+            return _passed_over(found, ordered=is_ordered) if takes else [None] * len(found)
         messages, shard = [one.message for one in found], queue.shard(found[0].shard)
         if job.verb == "copy":
             assert job.target is not None
@@ -213,7 +215,7 @@ class MessageBrowser:
                 await self._queues.accept(job.target, f"copy/{shard}/{job.id}", copies)
             return [Refusal.UNKNOWN_MESSAGE if is_lost(one.content) else None for one in messages]
         handles = [(one.key, one.delivery) for one in messages]
-        command = Repair(_ACTS[job.verb], handles, target, job.id if job.verb == "release" else "")
+        command = Repair(_ACTS[job.verb], handles, target, job.id if job.verb == "release" or is_ordered else "")
         _, _, result = await self._queues.execute(queue, shard, command, INTERNAL)
         assert isinstance(result, Items), "a Repair is answered by Items"
         return result.outcomes
@@ -269,6 +271,16 @@ def _shards_to_visit(cursor: Cursor, shards: dict[int, int]) -> list[int]:
     if not cursor.ends:
         return list(shards)
     return [number for number, end_key in enumerate(cursor.ends) if end_key and number in shards]
+
+
+def _passed_over(found: list[Found], *, ordered: bool) -> list[Refusal | None]:
+    """What a dry run expects for one page."""
+    groups, outcomes = set[str](), list[Refusal | None]()
+    for one in found:
+        if ordered and _has_consumer(one):
+            groups.add(one.message.content.group_id)
+        outcomes.append(Refusal.NOT_WAITING if _has_consumer(one) or one.message.content.group_id in groups else None)
+    return outcomes
 
 
 def _has_consumer(found: Found) -> bool:

@@ -37,7 +37,7 @@ ACTS: Final = {
     "delete": ("deleted", "delete the messages that match"),
 }
 LEFT_OUT: Final = {
-    "in_flight": "are in flight, and stay",
+    "in_flight": "are in flight or behind one that is, and stay",
     "without_source": "have no queue to go back to, and stay",
     "gone": "had just left the queue",
 }

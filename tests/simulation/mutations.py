@@ -182,8 +182,8 @@ MUTATIONS = (
     Mutation(
         "messages expire too early",
         f"{NODE}/machine/retention_and_purge.py",
-        "    horizon_ms = state.now_ms - state.settings.retention_ms\n",
-        "    horizon_ms = state.now_ms - state.settings.retention_ms // 2\n",
+        "    horizon_ms = state.horizon_ms\n",
+        "    horizon_ms = state.horizon_ms + state.settings.retention_ms // 2\n",
     ),
     Mutation(
         "messages expire a second too late",

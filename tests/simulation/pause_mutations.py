@@ -8,6 +8,13 @@ _ATTRIBUTES = f"{MANAGER}/queue_config/queue_attributes.py"
 
 PAUSE_MUTATIONS = (
     Mutation(
+        "pause: it counts against the retention period",
+        f"{NODE}/machine/commands/settings_and_upgrade.py",
+        "if state.version >= versions.PAUSED_RETENTION:",
+        "if False:",
+        "pauses",
+    ),
+    Mutation(
         "pause: only the owner holds receives back",
         f"{NODE}/machine/commands/receiving.py",
         "if settings.pause is not None and state.pause_end_ms > now_ms:",

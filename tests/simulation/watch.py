@@ -71,6 +71,7 @@ from shadowq.protocol.commands import (
     Send,
     Settle,
     ShardKey,
+    Tick,
     decode_entry,
 )
 from shadowq.protocol.errors import CorruptError, DamagedError
@@ -451,11 +452,21 @@ class WatchedMachine(Machine):
             super().apply(msgspec.structs.replace(entry, operations=half))
             self.applied = before
             raise ProgramFaultError
+        held = self.messages() if self._keeps_all(entry) else 0
         results = super().apply(entry, wants_results=wants_results)
+        if Watch.current is not None and held and self.messages() < held:
+            Watch.current.violation("expiry", f"entry {entry.seq} has deleted messages of a paused queue")
         if Watch.current is not None and Watch.current.world.plan.is_judged_by_logs:
             with suppress(DamagedError):
                 Watch.current.on_results(entry, [self._as_answered(Watch.current, one) for one in results])
         return results
+
+    def _keeps_all(self, entry: Entry) -> bool:
+        """Whether the queue is paused, and the entry asks for no message's end. Tasks have their ledger."""
+        pause = self.settings.pause
+        if pause is None or pause.until_unix_ms <= entry.unix_ms or self.version < 6 or self._base.task_mode:
+            return False
+        return all(isinstance(one.command, Send | Accept | Receive | Tick) for one in entry.operations)
 
     def _as_answered(self, watch: Watch, result: Result | None) -> Result | None:
         if watch.rotted and type(result) is Batch:

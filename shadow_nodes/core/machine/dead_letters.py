@@ -43,7 +43,8 @@ def put_task(state: State, task: Task, reason: str) -> None:
     dead_letter = state.outbox_message(task, state.settings.dead_letter_queue, redriven=False, failure=failure)
     has_expired = reason == EXPIRED and state.version >= versions.TASK_RETENTION
     if has_expired or (task.phase is Phase.BLOCKED and reason == NEVER_RELEASED):  # or it could expire as it arrives
-        dead_letter = replace(dead_letter, sent_ms=state.now_ms)
+        dead_letter = replace(dead_letter, sent_ms=state.now_ms, paused_ms=0)
     elif task.since_ms != task.sent_ms:  # its delay does not count against the dead-letter queue's retention period
-        dead_letter = replace(dead_letter, sent_ms=min(task.since_ms, state.now_ms))
+        since_ms = min(task.since_ms, state.now_ms)
+        dead_letter = replace(dead_letter, sent_ms=since_ms, paused_ms=state.paused_ms(since_ms, since_ms))
     state.outbox.put(dead_letter, state.settings.fifo)

@@ -27,7 +27,7 @@ def tick(state: State) -> None:
 
 def expire(state: State, limit: int) -> int:
     """Deletes expired messages, ``limit`` at most, and keeps the window filled. Returns how many it has deleted."""
-    horizon_ms = state.now_ms - state.settings.retention_ms
+    horizon_ms = state.horizon_ms
     count = 0
     memory_window.refill(state)
     while count < limit and (message := state.table.expired(horizon_ms)) is not None:

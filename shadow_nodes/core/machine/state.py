@@ -14,6 +14,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from shadow_nodes.core.machine import pauses
 from shadow_nodes.core.machine.backlog.disk_tail import Tail
 from shadow_nodes.core.machine.backlog.message import Message, Past
 from shadow_nodes.core.machine.backlog.message_table import MessageTable
@@ -30,12 +31,14 @@ from shadow_nodes.core.machine.ordering.fifo_round_robin import Turns
 from shadow_nodes.core.machine.ordering.order import Order
 from shadow_nodes.core.machine.ordering.standard import StandardOrder
 from shadow_nodes.core.machine.outbox import Outbox
+from shadow_nodes.core.machine.pauses import Pauses
 from shadow_nodes.core.machine.tasks import resuming
 from shadow_nodes.core.machine.tasks.failure_attribute import with_failure
 from shadow_nodes.core.machine.tasks.fairness_and_rate_limits import ConsumerLoad
 from shadow_nodes.core.machine.tasks.task_index import Task, TaskIndex
 from shadowq.protocol import versions
 from shadowq.protocol.commands import (
+    NO_END_MS,
     NO_QUEUE_RECORD,
     NO_REPLICA_SET,
     Bars,
@@ -84,6 +87,7 @@ class State:
     unix_offset_ms: int = 0
     """Unix time is ``now_ms`` plus this. All other times here are the shard's; only clients are told Unix time."""
     settings: Settings = field(default_factory=Settings)
+    pauses: Pauses = ()
     sealed: bool = False
     replica_set: ReplicaSet = NO_REPLICA_SET
     queue: QueueRecord = NO_QUEUE_RECORD
@@ -202,8 +206,9 @@ class State:
         return self.order.in_flight + (self.index.flights.count if self.task_mode else 0)
 
     def find(self, key: int) -> Message | None:
-        """The message that a receipt handle names."""
-        return self.table.messages.get(key) or (self.index.tasks.get(key) if self.task_mode else None)
+        """The message that a receipt handle names, unless that has been cancelled."""
+        task = self.index.tasks.get(key) if self.task_mode and key not in self.table.messages else None
+        return self.table.messages.get(key) if task is None or task.cancelled else task
 
     def drop(self, message: Message) -> None:
         """Deletes a message that was not popped from the order. It may have been taken out of the tail."""
@@ -265,6 +270,7 @@ class State:
             redriven,
             past.receives,
             past.first_received_ms,
+            paused_ms=self.paused_ms(message.sent_ms, past.sent_ms),
         )
 
     def _resuming(self, message: Message, began_unix_ms: int) -> resuming.Change:
@@ -335,10 +341,33 @@ class State:
 
     # --- time
 
+    @property
+    def horizon_ms(self) -> int:
+        """The retention periods that began at this time or earlier are over."""
+        if not self.pauses:
+            return self.now_ms - self.settings.retention_ms
+        return pauses.horizon_ms(self.pauses, self.now_ms, self.settings.retention_ms)
+
+    def expiry_ms(self, since_ms: int) -> int:
+        """When the retention period is over that began at ``since_ms``."""
+        if not self.pauses:
+            return since_ms + self.settings.retention_ms
+        return pauses.expiry_ms(self.pauses, since_ms, self.settings.retention_ms)
+
+    def expiry_tick_ms(self, oldest_ms: int | None) -> int:
+        """As ``expiry_ms``. 0: there is no message, or the queue is paused without an end."""
+        is_endless = self.pauses and self.settings.pause and self.settings.pause.until_unix_ms == NO_END_MS
+        return 0 if oldest_ms is None or is_endless else self.expiry_ms(oldest_ms)
+
+    def paused_ms(self, since_ms: int, sent_ms: int) -> int:
+        """See OutboxMessage. A dead letter's period began later than it was sent, by the pauses of earlier queues."""
+        if self.version < versions.PAUSED_RETENTION:
+            return 0
+        return max(0, since_ms - sent_ms) + pauses.paused_ms(self.pauses, since_ms, self.now_ms)
+
     def next_tick_ms(self) -> int:
         """When a Tick has work; 0: never, in the present state."""
-        oldest_ms = self.table.oldest_ms()
-        retention_ms = 0 if oldest_ms is None else oldest_ms + self.settings.retention_ms
+        retention_ms = self.expiry_tick_ms(self.table.oldest_ms())
         ends = [end for end in (self.duplicates.end_ms(), self.attempts.end_ms(), self.sessions.due_ms()) if end]
         if not ends:  # while there is a session, ticks come anyway
             ends = [end for end in (self.call_log.end_ms(), self.send_bars.end_ms(), self.receive_bars.end_ms()) if end]

@@ -23,9 +23,11 @@ def check_expiry(history: History) -> list[tuple[str, str]]:
 
 def _check_late(history: History, facts: QueueFacts) -> list[tuple[str, str]]:
     acked = {message_id: op.completed_us for op, message_id, _ in acknowledged(history) if op.queue == facts.queue}
+    # A pause does not count, and only the log says how long it was. See tasks/ledger.py and watch.py.
+    paused_us = min((op.invoked_us for op in history.of("pause", facts.queue)), default=1 << 62)
     found = []
     for op, got in receipts(history):
-        if op.queue == facts.queue and (since_us := acked.get(got.message_id)) is not None:
+        if op.queue == facts.queue and end_us(op) < paused_us and (since_us := acked.get(got.message_id)) is not None:
             late_ms = history.skew_ms + shard_lost_ms(history, since_us, end_us(op)) + ALLOWANCE_MS
             if op.invoked_us > since_us + (facts.retention_ms + late_ms) * MS:
                 found.append(("expiry", f"{got.body} came in op {op.number} after its retention"))

@@ -16,7 +16,11 @@ def _fault(profile: str, name: str, path: str, before: str, after: str) -> Mutat
 FLOW_MUTATIONS = (
     _fault("repairs", "a moved message stays", REPAIRING, "completion.end(state, task, Phase.MOVED, REASON)", "pass"),
     _fault(
-        "repairs", "a message in flight is taken", REPAIRING, "elif task.phase is Phase.IN_FLIGHT and", "elif False and"
+        "repairs",
+        "a message in flight is taken",
+        REPAIRING,
+        "has_consumer = task.phase is Phase.IN_FLIGHT and",
+        "has_consumer = False and",
     ),
     _fault(
         "repairs",

@@ -68,6 +68,7 @@ class Audit:
                 self._seen.add(name)
                 self._note_backlogs()
                 self._operation(name, operation.command, result)
+                self.ledger.note_pause()
 
     def dead_lettered(self, identity: str) -> None:
         """The dead-letter queue has got this message, so one of the entries so far has ended it."""
@@ -147,6 +148,7 @@ class Audit:
         self._latest_unix_ms = entry.now_ms + max(entry.unix_offset_ms, ledger.unix_offset_ms)
         ledger.seq, ledger.now_ms, ledger.unix_offset_ms = entry.seq, entry.now_ms, entry.unix_offset_ms
         ledger.unix_offsets_ms.add(entry.unix_offset_ms)
+        ledger.note_pause()
         for message in ledger.live:
             if ledger.version > 4:
                 ledger.prolong(message, before_ms)
@@ -435,6 +437,7 @@ class Audit:
         ledger, now_ms = self.ledger, self.ledger.now_ms
         for (key, number, timeout_ms), progress, refusal in zip_longest(command.changes, command.progress, refusals):
             message = self._by_key.get(key)
+            self._keep_cancelled(message, number, timeout_ms)
             if message is None or refusal:
                 continue
             latest, flying = number == message.receives, message.in_flight_until_ms > now_ms
@@ -453,6 +456,7 @@ class Audit:
             if (message := self._by_key.get(key)) is None:
                 continue
             promises.check_lease(ledger, message, number, report.course, refusal)
+            self._keep_cancelled(message, number, report.ms if report.course is Course.KEEP else 0)
             if refusal:
                 continue
             has_failed = report.course is not Course.KEEP and not report.unstarted
@@ -484,8 +488,9 @@ class Audit:
     # --- messages end ----------------------------------------------------------------------------------------------
 
     def _delete(self, command: commands.Delete, refusals: list[Refusal | None]) -> None:
-        for (key, _), result, refusal in zip_longest(command.handles, command.results, refusals):
+        for (key, number), result, refusal in zip_longest(command.handles, command.results, refusals):
             message = self._by_key.get(key)
+            self._keep_cancelled(message, number, 0)
             if message is not None and not refusal and not message.ends:
                 message.result = result or ""
                 self.ledger.end(message, self.ledger.possible_ends(message) | {"done"})
@@ -501,7 +506,16 @@ class Audit:
             if refusal not in {answers.get(state, Refusal.NOT_WAITING) for state in states}:
                 ledger.report("cancel", f"the answer is {refusal!r}, but {message} is one of {sorted(states)}")
             if message is not None and not refusal:
+                rules, runs = ledger.settings.rules, not message.ends and message.in_flight_until_ms > ledger.now_ms
+                is_limited = ledger.settings.fifo or rules.queue_limits.in_flight or rules.group_limits.in_flight
+                if runs and is_limited and ledger.version > 5:
+                    ledger.stopping.append(message)
                 ledger.end(message, frozenset({"cancelled"}))
+
+    def _keep_cancelled(self, message: Message | None, number: int, lease_ms: int) -> None:
+        ledger = self.ledger
+        if message in ledger.stopping and number == message.receives and message.in_flight_until_ms > ledger.now_ms:
+            message.in_flight_until_ms = ledger.now_ms + lease_ms
 
     def _evict(self, victims: list[MessageId]) -> None:
         """Whether the shard was full is checked in shards/sizes.py."""
@@ -517,6 +531,7 @@ class Audit:
             ledger.end(message, ends | {"purged"})
         for message in ledger.courses:
             message.known_from_seq = inf
+        ledger.stopping.clear()
         ledger.readers.clear()
         ledger.awaited.clear()
         ledger.recent = [(at_ms, "") for at_ms, _ in ledger.recent]  # the rates of groups begin anew

@@ -16,6 +16,8 @@ from shadowq.protocol.commands import Content, Settings
 from shadowq.protocol.tasks import NO_LIMITS, Action, Limits, TaskOptions
 
 NEVER_MS = 1 << 62
+GRACE_MS_MAX = 15 * 60_000
+"""After a pause, nothing expires for this long, or for one retention period."""
 RATE_SLACK_MS = 20
 """A receive may count against a rate for this much more than a second."""
 BOUNDS = {"inline_result": 8_192, "recheck_ms": 3_600_000, "long_retry_ms": 12 * 3_600_000}
@@ -150,6 +152,10 @@ class Ledger:
         """The processing time of the whole run, at most."""
         self.group_busy_ms: dict[str, int] = {}
         """Of each group that had a delivery: its processing time since it last had no backlog, at least."""
+        self.pauses: list[tuple[int, int]] = []
+        """Since version 6: (beginning, end) of each."""
+        self.stopping: list[Message] = []
+        """Since version 6: cancelled tasks that keep their place in flight, until ``in_flight_until_ms``."""
         self.findings: dict[str, str] = {}
         """The first of each check."""
 
@@ -224,7 +230,33 @@ class Ledger:
     # --- retention periods -----------------------------------------------------------------------------------------
 
     def may_be_over(self, message: Message) -> bool:
-        return message.retained_from_ms[0] + self.settings.retention_ms <= self.now_ms
+        return self._was_over(message.retained_from_ms[0], self.now_ms)
+
+    def _was_over(self, since_ms: int, at_ms: int) -> bool:
+        """A pause brings nothing back that has expired before it."""
+        before = (
+            self.is_over(since_ms, pause[0], self.pauses[:place])
+            for place, pause in enumerate(self.pauses)
+            if pause[0] <= at_ms
+        )
+        return self.is_over(since_ms, at_ms, self.pauses) or any(before)
+
+    def is_over(self, since_ms: int, at_ms: int, pauses: list[tuple[int, int]]) -> bool:
+        retention_ms = self.settings.retention_ms
+        if any(began_ms <= at_ms < end_ms + min(retention_ms, GRACE_MS_MAX) for began_ms, end_ms in pauses):
+            return False
+        return since_ms + retention_ms + self._paused_ms(since_ms, at_ms) <= at_ms
+
+    def _paused_ms(self, since_ms: int, at_ms: int) -> int:
+        return sum(max(0, min(end_ms, at_ms) - max(began_ms, since_ms)) for began_ms, end_ms in self.pauses)
+
+    def note_pause(self) -> None:
+        """The settings, the version or the clocks may have changed."""
+        began_ms = self.pauses.pop()[0] if self.pauses and self.pauses[-1][1] > self.now_ms else None
+        if self.version > 5 and self.settings.pause is not None and self.is_paused:
+            self.pauses.append((began_ms or self.now_ms, self.settings.pause.until_unix_ms - self.unix_offset_ms))
+        elif began_ms is not None:
+            self.pauses.append((began_ms, self.now_ms))
 
     def prolong(self, message: Message, before_ms: int) -> None:
         """Time has passed since the entry at ``before_ms``. Since version 5. Older messages come first."""
@@ -248,11 +280,14 @@ class Ledger:
         group = (one for one in self.live if one.group == message.group)
         earlier = list(takewhile(lambda one: one is not message, group))
         is_task = message.is_task and not message.expires_as_before and message.known_from_seq < self.seq
-        was_kept = self.prompt and is_task and earliest_ms + retention_ms > before_ms
+        was_kept = self.prompt and is_task and not self._was_over(earliest_ms, before_ms)
         if was_kept and earlier and not self.possible_ends(earlier[0]):
             self.reached["a task lasts as long as the head of its group"] += 1
-            is_over = latest_ms + retention_ms <= self.now_ms
-            earliest_ms = max(self.now_ms - retention_ms + 1, earlier[0].retained_from_ms[0] if is_over else 0)
+            is_over = self.is_over(latest_ms, self.now_ms, self.pauses)
+            horizon_ms = self.now_ms - retention_ms - self._paused_ms(0, self.now_ms)
+            earliest_ms = max(horizon_ms + 1, earlier[0].retained_from_ms[0] if is_over else 0)
+        if self.is_held(message.group):
+            latest_ms = max(latest_ms, self.now_ms)
         for head in earlier:
             may_run = head.in_flight_until_ms > self.now_ms or (head.receives > 0 and not self.prompt)
             latest_ms = max(latest_ms, head.retained_from_ms[1], self.now_ms if may_run else 0)
@@ -341,8 +376,14 @@ class Ledger:
 
     def in_flight(self, group: str | None = None) -> list[Message]:
         """``group`` None: of the whole queue."""
-        flying = [one for one in self.live if one.in_flight_until_ms > self.now_ms]
+        flying = [one for one in (*self.live, *self.stopping) if one.in_flight_until_ms > self.now_ms]
         return flying if group is None else [one for one in flying if one.group == group]
+
+    def is_held(self, group: str) -> bool:
+        """Whether a cancelled task may still be in the group."""
+        return any(
+            one.group == group and (one.in_flight_until_ms > self.now_ms or not self.prompt) for one in self.stopping
+        )
 
     def delivered_after(self, time_ms: int, group: str | None) -> int:
         return sum(at_ms > time_ms and group in {None, its_group} for at_ms, its_group in self.recent)
@@ -369,7 +410,9 @@ class Ledger:
             if self.settings.dead_letter_queue or self.is_redriven:  # a group also waits while its dead letters travel
                 return []
             heads = {one.group: one for one in reversed(candidates)}
-            candidates = [one for one in heads.values() if one.known_from_seq <= self.seq]
+            candidates = [
+                one for one in heads.values() if one.known_from_seq <= self.seq and not self.is_held(one.group)
+            ]
         ready = [one for one in candidates if self.is_ready(one)]
         limits = self.settings.rules.group_limits
         if limits != NO_LIMITS and not self.prompt and self.seq <= self.indexed_seq:

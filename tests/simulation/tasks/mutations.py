@@ -124,6 +124,7 @@ _FAULTS = (
         "True",
     ),
     ("resurrected: a cancelled task stays", COMPLETION, "end(state, found, Phase.CANCELLED)", "pass"),
+    ("order: a cancelled task frees its group", COMPLETION, "if _holds_others_back(state, found):", "if False:"),
     ("unexpected: a topic keeps originals", SENDING, "if not settings.keeps_originals:", "if False:"),
     ("empty: the summary overlooks a task", TIMERS, "plain.ready + index.offer,", "plain.ready + index.offer // 2,"),
     (

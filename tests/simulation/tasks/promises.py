@@ -20,7 +20,7 @@ def check_time(ledger: Ledger, message: Message) -> None:
         ledger.report("backoff", f"{message} came {now_ms - message.in_flight_until_ms} ms after its time in flight")
     if now_ms >= message.deadline_ms[1]:
         ledger.report("deadline", f"{message} came {now_ms - message.deadline_ms[1]} ms after its deadline")
-    if now_ms >= message.retained_from_ms[1] + ledger.settings.retention_ms:
+    if ledger.is_over(message.retained_from_ms[1], now_ms, ledger.pauses):
         ledger.report("expiry", f"{message} came after its retention period")
 
 
@@ -104,6 +104,9 @@ def _check_overtaking(ledger: Ledger, message: Message, other: Message) -> None:
 
 def check_fifo_order(ledger: Ledger, message: Message, batch: list[Message]) -> None:
     """Also notes that the earlier messages of its group have ended."""
+    for one in ledger.in_flight(message.group):
+        if one in ledger.stopping and one.key < message.key:
+            ledger.report("order", f"{message} came while the cancelled {one} may still run")
     group = [one for one in ledger.live if one.group == message.group]
     for earlier in group[: group.index(message)]:
         if earlier in batch:

@@ -109,6 +109,7 @@ def _header(state: State) -> HeaderRow:
         state.table.held_bytes,
         state.retries_row(),
         state.outbox.cursors,
+        state.pauses,
     )
 
 
@@ -231,7 +232,7 @@ def _load_header(state: State, row: HeaderRow, reader: RowReader) -> None:
     state.now_ms = row.now_ms
     state.unix_offset_ms = row.unix_offset_ms
     state.ticked_ms = row.ticked_ms
-    state.settings = row.settings
+    state.settings, state.pauses = row.settings, row.pauses
     state.sealed = row.sealed
     state.replica_set = row.replica_set
     state.queue = row.queue

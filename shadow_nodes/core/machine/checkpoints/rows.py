@@ -13,6 +13,7 @@ from typing import NamedTuple, Protocol, TypeVar
 import msgspec
 
 from shadow_nodes.core.machine.backlog.message import FRESH, Delivery, Message, Past
+from shadow_nodes.core.machine.pauses import Pauses
 from shadow_nodes.core.machine.tasks.fairness_and_rate_limits import ConsumerLoad
 from shadow_nodes.core.store_interface import Row, Store
 from shadowq.protocol.commands import (
@@ -161,6 +162,7 @@ class HeaderRow(Value, frozen=True):
     held_bytes: int = 0
     retries: RetriesRow | None = None
     outbox_cursors: dict[str, int] = {}
+    pauses: Pauses = ()
 
 
 class AcceptedRow(Value, frozen=True):

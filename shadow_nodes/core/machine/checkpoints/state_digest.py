@@ -20,7 +20,7 @@ from shadow_nodes.core.machine.backlog.stored_content import whole
 from shadow_nodes.core.machine.checkpoints.rows import MessageRow, encode, message_row
 from shadow_nodes.core.machine.idempotency.session_results import with_contents
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.tasks.task_index import FORMER_TREES, Task
+from shadow_nodes.core.machine.tasks.task_index import FORMER_TREES, Group, Task
 from shadowq.protocol import versions
 from shadowq.protocol.commands import Batch, Content, Exported, OutboxMessage, Received, Result, Settings, Statuses
 from shadowq.protocol.limits import MIB
@@ -32,7 +32,8 @@ CONTENT_BYTES_READ_MAX = 64 * MIB
 """The node does nothing else while it computes a digest, and a whole queue could take minutes."""
 INDEX_ITEMS_READ_MAX = 2_000
 """Of each tree."""
-_FIELDS_OF_VERSION_4: dict[type, int] = {
+_FIELDS_OF_VERSION_5: dict[type, int] = {Group: 8, OutboxMessage: 13, Task: 26}
+_FIELDS_OF_VERSION_4: dict[type, int] = _FIELDS_OF_VERSION_5 | {
     Content: 8,
     OutboxMessage: 10,
     Received: 11,
@@ -45,6 +46,7 @@ FORMER_FIELDS: dict[int, dict[type, int]] = {
     2: _FIELDS_OF_VERSION_4 | {Received: 9, Status: 11, Task: 22},
     3: _FIELDS_OF_VERSION_4 | {Received: 10},
     4: _FIELDS_OF_VERSION_4,
+    5: _FIELDS_OF_VERSION_5,
 }
 """How many fields these had at each version. Later ones are not in its digests."""
 
@@ -70,7 +72,7 @@ def digest(state: State, applied: Position) -> str:
             total.update(encoded(item))
 
     table, outbox, now_ms = state.table, state.outbox, state.now_ms
-    add((applied, now_ms, state.settings, state.sealed, table.next_key, state.ticked_ms))
+    add((applied, now_ms, state.settings, state.sealed, table.next_key, state.ticked_ms, *state.pauses))
     add((outbox.id, outbox.first, outbox.next, *sorted(outbox.cursors.items())))
     newer = state.version >= versions.WIDER_DIGESTS
     if newer:

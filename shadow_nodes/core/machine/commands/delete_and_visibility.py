@@ -46,6 +46,8 @@ def delete(state: State, command: Delete) -> Items | None:
             else:
                 table.drop(message)
                 order.remove(message, now_ms)
+        else:
+            completion.keep_cancelled(state, key, number, 0)
         outcomes.append(outcome)
     return Items(outcomes) if refused else None
 
@@ -76,6 +78,7 @@ def change_one(state: State, key: int, number: int, timeout_ms: int) -> Refusal 
     now_ms = state.now_ms
     message = state.find(key)
     if message is None or not 1 <= number <= message.delivery.number:
+        completion.keep_cancelled(state, key, number, timeout_ms)
         return Refusal.HANDLE_EXPIRED
     delivery = message.delivery
     latest = number == delivery.number

@@ -93,7 +93,7 @@ def _take(state: State, command: Receive, room: int, until_ms: int) -> list[Rece
     order, table, settings, now_ms = state.order, state.table, state.settings, state.now_ms
     unix_offset_ms = state.unix_offset_ms
     wanted, again = min(command.max_messages, RECEIVE_MESSAGES_MAX, room), command.again
-    horizon_ms = now_ms - settings.retention_ms
+    horizon_ms = state.horizon_ms
     in_flight = until_ms > now_ms
     first = Delivery(1, now_ms, now_ms, until_ms)
     taken = _give_again(state, command, until_ms) if again else []
@@ -213,7 +213,7 @@ def _repeat(state: State, attempt_id: str, until_ms: int) -> Batch | None:
         message = state.find(key)
         if message is None or message.delivery.number != number or message.delivery.until_ms != attempt.until_ms:
             return None
-        if message.sent_ms + state.settings.retention_ms <= now_ms:
+        if message.sent_ms <= state.horizon_ms:
             return None
         messages.append(message)
     until_ms = max(until_ms, attempt.until_ms)

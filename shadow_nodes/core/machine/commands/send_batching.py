@@ -82,7 +82,7 @@ class SendRun:
             self._room = 0
         else:
             self._room = RUN_SENDS_MAX if state.tail.count else min(RUN_SENDS_MAX, memory_window.free_places(state))
-        expiry_ms = (state.table.oldest_ms() or 0) + state.settings.retention_ms
+        expiry_ms = state.expiry_ms(state.table.oldest_ms() or 0)
         self._until_ms = min(expiry_ms, state.order.timers.next_ms() or expiry_ms, state.now_ms + SESSION_IDLE_MS)
 
     def end(self, state: State) -> None:

@@ -191,7 +191,7 @@ def accept(state: State, command: Accept, session: int, counter: int) -> int:
         if message.number <= last:
             skipped += 1
             continue
-        sent_ms = now_ms if fifo or message.redriven else message.sent_ms - ahead_ms
+        sent_ms = now_ms if fifo or message.redriven else message.sent_ms + message.paused_ms - ahead_ms
         if state.version >= versions.SHARD_TIME:
             sent_ms = min(sent_ms, now_ms)
         source = "" if message.redriven else message.source

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from shadow_nodes.core.machine import retention_and_purge
+from shadow_nodes.core.machine import pauses, retention_and_purge
 from shadow_nodes.core.machine.diagnostics.late_deletes import LateDeletes
 from shadow_nodes.core.machine.idempotency import retries
 from shadow_nodes.core.machine.state import State
@@ -47,12 +47,18 @@ def configure(state: State, command: Configure) -> None:
 
 def _follow_settings(state: State) -> None:
     """A schedule that is new, changed or resumed runs from now on."""
+    _follow_pause(state)
     if state.version >= versions.TASKS:
         unix_ms = state.now_ms + state.unix_offset_ms
         state.schedules = {one: state.schedules.get(one, unix_ms) for one in state.settings.schedules}
         state.skipped_runs = {one: times for one, times in state.skipped_runs.items() if one in state.schedules}
         if state.settings.rules.concern_all_messages:
             state.enter_task_mode()
+
+
+def _follow_pause(state: State) -> None:
+    if state.version >= versions.PAUSED_RETENTION:
+        state.pauses = pauses.with_end(state.pauses, state.pause_end_ms, state.now_ms, state.settings.retention_ms)
 
 
 def note_replica_set(state: State, known: ReplicaSet, session: int) -> None:
@@ -69,6 +75,7 @@ def note_replica_set(state: State, known: ReplicaSet, session: int) -> None:
 def set_unix_time(state: State, offset_ms: int) -> None:
     """A schedule goes back with the clocks only into a time whose runs it has skipped. So it repeats no run."""
     state.unix_offset_ms = offset_ms
+    _follow_pause(state)
     for schedule, (after_ms, through_ms) in list(state.skipped_runs.items()):
         if after_ms <= state.now_ms + offset_ms < through_ms:
             state.schedules[schedule] = after_ms

@@ -8,6 +8,7 @@ from __future__ import annotations
 from heapq import nsmallest
 from itertools import islice
 
+from shadow_nodes.core.machine import pauses
 from shadow_nodes.core.machine.state import State
 from shadowq.protocol.commands import Summary
 from shadowq.protocol.node_messages import Consumption, Outgoing
@@ -24,7 +25,8 @@ def consumption(state: State, summary: Summary, now_ms: int) -> Consumption:
         for timers in (index.flights, index.delays) if rules.backoff_ms else (index.flights,):
             for (_, key), _ in islice(timers.items(), LOOKED_AT_MAX):
                 deliveries = max(deliveries, index.tasks[key].delivery.number)
-    waited_ms = max(0, now_ms - summary.oldest_ms) if summary.oldest_ms else 0
+    ages = summary.oldest_ms and not (summary.paused and state.pauses)
+    waited_ms = max(0, pauses.age_ms(state.pauses, summary.oldest_ms, now_ms)) if ages else 0
     has_limits = (rules.queue_limits, rules.group_limits) != (NO_LIMITS, NO_LIMITS)
     return Consumption(
         deliveries,

@@ -1,10 +1,14 @@
 """The end of a task: it is done, dead-lettered, expired, cancelled, dropped or moved.
 
-Invariant: a task leaves the index only through ``end``, or by a purge. So its status, its notice and the release of its
-dependents come about in the same entry, once.
+Model: a task that is cancelled in flight may still run. Where it holds others back, by FIFO order or by a limit, it
+stays in the index as ``cancelled``. It has no id then, and leaves when its consumer says so, or its lease ends.
+Invariants: a task leaves the index only through ``end``, or by a purge. Its status, its notice and the release of its
+dependents come about in the same entry, once. A ``cancelled`` task is always in flight.
 """
 
 from __future__ import annotations
+
+from msgspec.structs import replace
 
 from shadow_nodes.core.machine import dead_letters, fan_out
 from shadow_nodes.core.machine.state import State
@@ -13,32 +17,38 @@ from shadow_nodes.core.machine.tasks.status import look_up, status_of
 from shadow_nodes.core.machine.tasks.task_index import Task, is_placeholder
 from shadowq.protocol import versions
 from shadowq.protocol.commands import Cancel, Items, Refusal
+from shadowq.protocol.limits import VISIBILITY_TIMEOUT_MAX_MS
 from shadowq.protocol.tasks import Action, Phase, Status, releases_dependents
 
 
 def end(state: State, task: Task, phase: Phase, reason: str = "", result: str = "") -> None:
+    index, key = state.index, task.key
+    _conclude(state, task, phase, reason, result)
+    priority_lanes.remove(state, task)
+    index.ages.pop((task.since_ms, key))
+    if task.source:
+        index.dead_letters.pop((task.group_id, key))
+    for other in task.waits_for:
+        index.dependents.pop((other, key))
+    state.table.drop(task)
+
+
+def _conclude(state: State, task: Task, phase: Phase, reason: str = "", result: str = "") -> None:
     index, key = state.index, task.key
     if task.id:
         if state.settings.rules.status_ms or task.reply_to or task.name or index.has_dependencies:
             _tell_others(state, task, status_of(state, task, phase, reason, state.now_ms, result=result))
         if index.keys.get(task.id) == key:  # a replay can bring a second message with the same id
             index.keys.pop(task.id)
-    priority_lanes.remove(state, task)
-    index.ages.pop((task.since_ms, key))
     index.progress.pop(key)
     if task.accounted:
         index.failures.pop(key)
-    if task.source:
-        index.dead_letters.pop((task.group_id, key))
     if task.unique_key and (holder := index.unique.get((task.group_id, task.unique_key))) and holder[0] == key:
         index.unique.pop((task.group_id, task.unique_key))
-    for other in task.waits_for:
-        index.dependents.pop((other, key))
-    state.table.drop(task)
 
 
 def fail(state: State, task: Task, action: Action, phase_if_dropped: Phase, reason: str) -> None:
-    if action is not Action.DEAD_LETTER or not state.settings.dead_letter_queue:
+    if action is not Action.DEAD_LETTER or not state.settings.dead_letter_queue or task.cancelled:
         end(state, task, phase_if_dropped, reason)
         return
     dead_letters.put_task(state, task, reason)
@@ -59,9 +69,33 @@ def _cancel_one(state: State, found: Task | Status | None, running: bool) -> Ref
     if found is None:
         return Refusal.UNKNOWN_MESSAGE
     if isinstance(found, Task) and (running or found.phase is not Phase.IN_FLIGHT):
-        end(state, found, Phase.CANCELLED)
+        if _holds_others_back(state, found):
+            _conclude(state, found, Phase.CANCELLED)
+            found.id, found.unique_key, found.cancelled = "", "", 1
+            state.index.tasks.put(found.key, found)
+        else:
+            end(state, found, Phase.CANCELLED)
         return None
     return None if found.phase is Phase.CANCELLED else Refusal.NOT_WAITING
+
+
+def _holds_others_back(state: State, task: Task) -> bool:
+    rules, runs = state.settings.rules, task.delivery.until_ms > state.now_ms and not task.is_withheld(state.now_ms)
+    is_limited = state.settings.fifo or rules.queue_limits.in_flight > 0 or rules.group_limits.in_flight > 0
+    return runs and is_limited and state.version >= versions.CANCELLED_FLIGHTS
+
+
+def keep_cancelled(state: State, key: int, number: int, lease_ms: int) -> bool:
+    """If the handle is a cancelled task's, renews its lease, or ends it for 0. Returns whether the lease goes on."""
+    task = state.index.tasks.get(key) if state.task_mode else None
+    if task is None or not task.cancelled or task.delivery.number != number:
+        return False
+    until_ms = min(state.now_ms + lease_ms, task.delivery.last_ms + VISIBILITY_TIMEOUT_MAX_MS)
+    if min(until_ms, task.delivery.until_ms) <= state.now_ms:
+        end(state, task, Phase.CANCELLED)
+        return False
+    priority_lanes.move(state, task, Phase.IN_FLIGHT, replace(task.delivery, until_ms=until_ms))
+    return True
 
 
 def _tell_others(state: State, task: Task, status: Status) -> None:

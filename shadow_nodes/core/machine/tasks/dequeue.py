@@ -127,6 +127,9 @@ def may_fly_again(state: State, message: Message) -> bool:
 def give_back(state: State, task: Task, delivery: Delivery, delay_ms: int = 0) -> None:
     """The task's time in flight has ended, at ``delivery.until_ms``. ``delay_ms``: what its worker asks for."""
     assert task.phase is Phase.IN_FLIGHT
+    if task.cancelled:
+        completion.end(state, task, Phase.CANCELLED)
+        return
     wait_ms = backoff.retry_wait_ms(state, task, delay_ms)
     task.due_ms = delivery.until_ms + wait_ms
     priority_lanes.move(state, task, priority_lanes.phase_when_free(state, task), delivery)

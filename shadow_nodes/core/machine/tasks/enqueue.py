@@ -42,7 +42,7 @@ def _holder_of(state: State, group_id: str, unique_key: str) -> tuple[int, tuple
     if not until_ms:  # timers.py may be late to end a task that can no longer run
         holder = state.index.tasks[key]
         since_ms = state.now_ms if retention.is_spared(state, holder) else holder.since_ms
-        until_ms = since_ms + state.settings.retention_ms
+        until_ms = state.expiry_ms(since_ms)
         if holder.expires_ms:
             until_ms = min(until_ms, max(holder.expires_ms, holder.delivery.until_ms))
     return (key, holder_id) if until_ms > state.now_ms else None

@@ -3,7 +3,7 @@
 Model: only a task can be taken out of the middle of a queue. So all messages are adopted first, in steps.
 Invariant: an act names one delivery of a message. So it never takes a message from a consumer that got it later, and
 repeating it does nothing more. A manager that repeats a release has looked again, and names the next delivery. The job
-tells that from a new release.
+tells that from a new release. Once a job has passed over a FIFO message in flight, it takes no more of that group.
 """
 
 from __future__ import annotations
@@ -33,6 +33,8 @@ def repair(state: State, command: Repair) -> Items | Refused:
         return Refused(Refusal.ADOPTING)
     if command.act is Act.MOVE and state.outbox.moving >= OUTBOX_FULL_MESSAGES:
         return Refused(Refusal.OUTBOX_FULL)
+    if command.act is not Act.RELEASE and state.version >= versions.ORDERED_REPAIRS:
+        return Items([_repair_one(state, command, *handle) for handle in command.handles])
     source = f"repair/{command.job}"
     done = state.accepted.last.get(source, -1)
     if command.job and command.handles:
@@ -48,7 +50,7 @@ def _repair_one(state: State, command: Repair, key: int, number: int) -> Refusal
         if task.delivery.number != number:
             return Refusal.HANDLE_EXPIRED
         _release(state, task)
-    elif task.phase is Phase.IN_FLIGHT and not task.is_withheld(state.now_ms):
+    elif _passes_over(state, task, command.job):
         return Refusal.NOT_WAITING
     elif command.act is Act.DELETE:
         completion.end(state, task, Phase.CANCELLED, REASON)
@@ -58,8 +60,23 @@ def _repair_one(state: State, command: Repair, key: int, number: int) -> Refusal
     return None
 
 
+def _passes_over(state: State, task: Task, job: str) -> bool:
+    """The group remembers it, since the flight may have ended when the job's next step comes."""
+    has_consumer = task.phase is Phase.IN_FLIGHT and not task.is_withheld(state.now_ms)
+    if not (job and state.settings.fifo and state.version >= versions.ORDERED_REPAIRS) or task.cancelled:
+        return has_consumer
+    group = state.index.groups[task.group_id]
+    if has_consumer:
+        group.passed_by = job
+        priority_lanes.arrange(state, group)
+    return group.passed_by == job
+
+
 def _release(state: State, task: Task) -> None:
     """Ends its flight, delay or backoff, or its wait for others."""
+    if task.cancelled:
+        completion.end(state, task, Phase.CANCELLED)
+        return
     if task.phase is Phase.READY:
         return
     for other in task.waits_for:

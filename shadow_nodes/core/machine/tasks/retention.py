@@ -17,7 +17,7 @@ from shadowq.protocol.tasks import Action, Phase, WorkReport
 
 
 def is_over(state: State, task: Task) -> bool:
-    return task.since_ms + state.settings.retention_ms <= state.now_ms
+    return task.since_ms <= state.horizon_ms
 
 
 def is_spared(state: State, task: Task) -> bool:
@@ -61,7 +61,7 @@ def outlast(state: State, task: Task, due_ms: int) -> None:
 
 def _has_new_rules(state: State, task: Task) -> bool:
     """A dead letter asks nothing of its queue, and a lost message has nothing left to keep."""
-    is_task = bool(task.id or task.reported) and not task.source
+    is_task = bool(task.id or task.reported or task.cancelled) and not task.source
     return is_task and state.version >= versions.TASK_RETENTION and not task.is_withheld(state.now_ms)
 
 

@@ -61,6 +61,8 @@ class Task(Message):
     tracked: int = 0
     """0: all its deliveries began before version 3, which did not tell a retry from a crash. It is no bool, because
     postgres/jobs.sql, as existing databases have it, reads none."""
+    cancelled: int = 0
+    """1: it has ended, and only keeps its place in flight. See completion.py. Since version 6."""
 
     @property
     def attempts(self) -> int:
@@ -95,6 +97,7 @@ class Group(msgspec.Struct, array_like=True, gc=False):
 
     ``ready``: its tasks in that phase. ``offer``: how many of them may be received now. ``head``: the key of the first.
     ``place``, ``timer_ms``: where it is in ``open_groups`` and ``group_timers``. ``turn``: see fifo_round_robin.py.
+    ``passed_by``: the operator's job that has last passed over one of its messages: see operator_repairs.py.
     """
 
     id: str
@@ -105,6 +108,7 @@ class Group(msgspec.Struct, array_like=True, gc=False):
     place: Place | None = None
     timer_ms: int = 0
     turn: int = 0
+    passed_by: str = ""
 
 
 class TaskIndex:

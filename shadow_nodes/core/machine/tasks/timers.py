@@ -70,7 +70,7 @@ def before_entry(state: State, entry: Entry) -> None:
             if state.has_moved_enough:
                 break
             completion.miss_deadline(state, index.tasks[key])
-        for _, key in _due(index.ages, now_ms - state.settings.retention_ms, budget):
+        for _, key in _due(index.ages, state.horizon_ms, budget):
             if state.has_moved_enough:
                 break
             retention.review(state, index.tasks[key])
@@ -128,7 +128,8 @@ def with_tasks(state: State, plain: Summary, now_ms: int) -> Summary:
     unfinished = enqueue.adopts_all(state) or _may_release(state) or index.reviewed is not None
     unfinished |= index.retimed is not None
     ready = min(plain.ready + index.offer, state.room_for_tasks(now_ms))
-    retention_ms = _first_ms(index.ages, state.settings.retention_ms)
+    oldest = index.ages.first()
+    retention_ms = state.expiry_tick_ms(None if oldest is None else oldest[0])
     ends_ms = 0 if _outbox_is_full(state) else _earliest(_first_ms(index.deadlines), retention_ms)
     if unfinished or 0 < _earliest(timer_ms, ends_ms) <= now_ms or plain.in_flight < state.order.in_flight:
         ready = max(ready, 1)  # only the next entry can tell

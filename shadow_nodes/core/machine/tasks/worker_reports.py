@@ -24,8 +24,10 @@ def report(state: State, command: Report) -> Items | Refused:
     return Items([_report_one(state, *one) for one in command.reports])
 
 
-def _report_one(state: State, key: int, number: int, report: WorkReport) -> Refusal | None:
+def _report_one(state: State, key: int, number: int, report: WorkReport) -> Refusal | None:  # noqa: PLR0911
     message = state.find(key)
+    if message is None and completion.keep_cancelled(state, key, number, report.ms * (report.course is Course.KEEP)):
+        return Refusal.CANCELLED
     if message is None or not 0 < number == message.delivery.number:
         return Refusal.HANDLE_EXPIRED
     if message.delivery.until_ms <= state.now_ms and (

@@ -23,7 +23,6 @@ from tests.unit.shadow_nodes.core.machine.machine_driver import RowStore, make_a
 from tests.unit.shadow_nodes.core.machine.task_histories import RedriveHistories, TaskHistories
 
 BEGINNING = (0, [(0, 0, ("configure", 2, 0, RETENTION_MS, True, False)), (0, 0, Upgrade(2))], 0, "")
-BEGINNING_5 = (0, [BEGINNING[1][0], (0, 0, Upgrade(5))], 0, "")
 IDLE_ENTRIES_MAX = 2_000
 SEEDS = [range(40), pytest.param(range(40, 1_000), marks=pytest.mark.long)]
 both_kinds = pytest.mark.parametrize("fifo", [False, True], ids=["standard", "fifo"])
@@ -64,6 +63,7 @@ def check_index(state: State) -> None:
     assert dict(index.delays.items()).keys() == {(task.due_ms, task.key) for task in in_phase[Phase.DELAYED]}
     assert dict(index.dependents.items()).keys() == {(key, task.key) for task in tasks for key in task.waits_for}
     assert in_phase[Phase.BLOCKED] == [task for task in tasks if task.waits_for]
+    assert all(task.phase is Phase.IN_FLIGHT and not task.id for task in tasks if task.cancelled)
     assert index.blocked == len(in_phase[Phase.BLOCKED])
     assert index.offer == sum(group.offer for group in groups)
     assert dict(index.open_groups.items()) == {group.place: group.id for group in groups if group.offer}
@@ -108,7 +108,7 @@ def check_entry(state: State, entry: Entry, results: list[object], ready: int, d
 @both_kinds
 @pytest.mark.parametrize("seeds", SEEDS, ids=str)
 @pytest.mark.slow
-@pytest.mark.parametrize("version", [2, 5])
+@pytest.mark.parametrize("version", [2, 5, 6])
 @pytest.mark.timeout(1200)
 def test_no_answer_depends_on_memory_or_restarts(
     fifo: bool, version: int, seeds: range, monkeypatch: pytest.MonkeyPatch
@@ -128,7 +128,7 @@ def test_no_answer_depends_on_memory_or_restarts(
         try:
             steady = Machine()
             history = TaskHistories(fifo, chance) if version < 5 else RedriveHistories(fifo, chance, steady)
-            run(history, steady, BEGINNING if version < 5 else BEGINNING_5)
+            run(history, steady, (0, [BEGINNING[1][0], (0, 0, Upgrade(version))], 0, ""))
         except Exception as error:
             error.add_note(f"seed {seed}")
             raise

@@ -1,0 +1,109 @@
+"""Cancellations, repairs and redrives keep order, limits and permissions."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from shadow_nodes.core.machine.backlog import memory_window
+from shadowq.protocol.commands import (
+    DENIED,
+    Accept,
+    Act,
+    Cancel,
+    ChangeVisibility,
+    Content,
+    Delete,
+    Describe,
+    OutboxMessage,
+    Receive,
+    Redrive,
+    Redriven,
+    Refusal,
+    Repair,
+    Report,
+    Submit,
+    Tick,
+    Upgrade,
+)
+from shadowq.protocol.tasks import Course, Limits, Phase, TaskOptions, TaskRules, WorkReport
+from tests.unit.shadow_nodes.core.machine.machine_driver import Shard, bodies, handles
+
+LEASE_MS = 30_000
+RULES = {
+    "fifo": TaskRules(status_ms=10**9),
+    "queue limit": TaskRules(status_ms=10**9, queue_limits=Limits(1)),
+    "group limit": TaskRules(status_ms=10**9, group_limits=Limits(1)),
+}
+STOPS = {
+    "done": lambda key, number: Delete([(key, number)]),
+    "released": lambda key, number: ChangeVisibility([(key, number, 0)]),
+    "retry": lambda key, number: Report([(key, number, WorkReport(Course.RETRY, 5_000))]),
+    "failed": lambda key, number: Report([(key, number, WorkReport(Course.FAIL))]),
+    "operator": lambda key, number: Repair(Act.RELEASE, [(key, number)]),
+    "lease": lambda key, number: Tick(),
+}
+
+
+def upgraded(**settings: Any) -> Shard:
+    shard = Shard(content_based_deduplication=True, dead_letter_queue="dead", **settings)
+    shard.do(Upgrade(6))
+    return shard
+
+
+@pytest.mark.parametrize("rule", RULES)
+@pytest.mark.parametrize("stop", STOPS)
+def test_a_cancelled_task_keeps_its_place_until_it_has_stopped(rule: str, stop: str) -> None:
+    shard = upgraded(fifo=rule == "fifo", rules=RULES[rule])
+    shard.do(Submit([Content(name, group_id="g", task=TaskOptions(name=name)) for name in "ab"]))
+    (handle,) = handles(shard.do(Receive(1, LEASE_MS)))
+    assert shard.do_all(Cancel([("a", "g")], running=True), Cancel([("a", "g")])) == [None, None]
+    for _ in range(2):
+        shard.now += LEASE_MS - 1
+        assert shard.do(Report([(*handle, WorkReport(Course.KEEP, LEASE_MS))])).outcomes == [Refusal.CANCELLED]
+        shard.restart()
+        assert bodies(shard.do(Receive(1, again=[handle]))) == []
+    shard.now += LEASE_MS * (stop == "lease")
+    shard.do(STOPS[stop](*handle))
+    assert (bodies(shard.do(Receive(10))), shard.machine.messages()) == (["b"], 1)
+    assert shard.do(Describe([("a", "g")])).found[0].phase is Phase.CANCELLED
+
+
+def test_a_cancelled_task_gives_up_its_unique_key_at_once() -> None:
+    shard = upgraded(rules=RULES["queue limit"])
+    submit = Submit([Content("x", task=TaskOptions(name="x", unique_key="k"))])
+    first = shard.do(submit)
+    shard.do_all(Receive(1), Cancel([("x", "")], running=True))
+    second = shard.do(submit)
+    shard.now += LEASE_MS
+    assert first != second == shard.do(submit)
+
+
+@pytest.mark.parametrize("act", [Act.MOVE, Act.DELETE])
+def test_a_job_leaves_the_fifo_messages_behind_one_that_it_has_passed_over(act: Act) -> None:
+    shard = upgraded(fifo=True)
+    shard.do(Submit([Content(body, group_id=body[0]) for body in ("a1", "a2", "b1", "a3")]))
+    shard.do(Receive(1, LEASE_MS))
+    every = [(one.key, one.delivery) for one in shard.machine.browse()]
+    assert shard.do(Repair(act, every[:3], "other", "job")).outcomes == [Refusal.NOT_WAITING, Refusal.NOT_WAITING, None]
+    shard.now += LEASE_MS
+    shard.restart()
+    assert shard.do(Repair(act, every[3:], "other", "job")).outcomes == [Refusal.NOT_WAITING]
+    shard.do(Repair(act, every, "other", "next job"))
+    assert [one.content.body for one in shard.machine.outbox(0, 10)] == ["b1", "a1", "a2", "a3"] * (act is Act.MOVE)
+    assert shard.summary().held == 0
+
+
+@pytest.mark.parametrize("fifo", [False, True])
+def test_a_redrive_stops_at_a_queue_that_is_not_permitted(fifo: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("STANDARD_WINDOW_MESSAGES", "FIFO_WINDOW_MESSAGES"):
+        monkeypatch.setattr(memory_window, name, 1)
+    shard, sources = upgraded(fifo=fifo), ["mine", "mine", "theirs"]
+    content = Content("x", group_id="g" * fifo)
+    shard.do(
+        Accept("s/0", [OutboxMessage(n, (1, n, 0), content, shard.now, "", one) for n, one in enumerate(sources, 1)])
+    )
+    assert shard.do(Redrive("task", 10, permitted=("mine",))) == Redriven(2, DENIED)
+    assert shard.do(Redrive("next task", 10)).count == 1
+    assert [one.target for one in shard.machine.outbox(0, 10)] == sources
