@@ -89,7 +89,10 @@ def test_each_act_happens_once(sqs: Any, messages: Messages, fifo: bool) -> None
     queue, other = Queue(sqs, fifo=fifo), Queue(sqs, fifo=fifo)
     queue.send_batch(*[entry(body, "g" * fifo) for body in ("taken", "copied", "moved", "deleted")])
     queue.receive(1)
-    assert messages(f"delete {queue.name} --all --dry-run").items() >= {("done", 3), ("in_flight", 1)}
+    expected = {("done", 0), ("in_flight", 4)} if fifo else {("done", 3), ("in_flight", 1)}
+    assert messages(f"delete {queue.name} --all --dry-run").items() >= expected
+    if fifo:
+        assert messages(f"move {queue.name} --all --to {other.name}").items() >= expected
     assert messages(f"delete {queue.name} --body taken")["in_flight"] == 1
     assert messages(f"redrive {queue.name} --all")["without_source"] == 4
     to = f"--to {other.name}"
