@@ -27,6 +27,9 @@ RETRY_S_MAX_VERSION_4: Final = 12 * 3600
 DEPLOY_S_MAX: Final = 3600
 """For so long, workers pass on a call that they do not understand, since a newer one may be about to start."""
 
+NOTICE_S: Final = 5.0
+"""Within this time, a manager tells the workers of a queue that its attributes have changed."""
+
 HEARTBEATS_PER_LEASE: Final = 3
 HEARTBEAT_S_DEFAULT: Final = 5.0
 HEARTBEAT_S_MIN: Final = 0.5

@@ -328,18 +328,27 @@ class Failed(_message.Message):
     def __init__(self, reason: _Optional[str] = ..., failure: _Optional[_Union[Failure, _Mapping]] = ...) -> None: ...
 
 class WorkResponse(_message.Message):
-    __slots__ = ("tasks", "answers", "stopped", "stream", "recalled")
+    __slots__ = ("tasks", "answers", "stopped", "stream", "recalled", "changed_queues")
+    class ChangedQueuesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: bool
+        def __init__(self, key: _Optional[str] = ..., value: bool = ...) -> None: ...
     TASKS_FIELD_NUMBER: _ClassVar[int]
     ANSWERS_FIELD_NUMBER: _ClassVar[int]
     STOPPED_FIELD_NUMBER: _ClassVar[int]
     STREAM_FIELD_NUMBER: _ClassVar[int]
     RECALLED_FIELD_NUMBER: _ClassVar[int]
+    CHANGED_QUEUES_FIELD_NUMBER: _ClassVar[int]
     tasks: _containers.RepeatedCompositeFieldContainer[Task]
     answers: _containers.RepeatedCompositeFieldContainer[Answer]
     stopped: bool
     stream: str
     recalled: bool
-    def __init__(self, tasks: _Optional[_Iterable[_Union[Task, _Mapping]]] = ..., answers: _Optional[_Iterable[_Union[Answer, _Mapping]]] = ..., stopped: bool = ..., stream: _Optional[str] = ..., recalled: bool = ...) -> None: ...
+    changed_queues: _containers.ScalarMap[str, bool]
+    def __init__(self, tasks: _Optional[_Iterable[_Union[Task, _Mapping]]] = ..., answers: _Optional[_Iterable[_Union[Answer, _Mapping]]] = ..., stopped: bool = ..., stream: _Optional[str] = ..., recalled: bool = ..., changed_queues: _Optional[_Mapping[str, bool]] = ...) -> None: ...
 
 class Task(_message.Message):
     __slots__ = ("queue", "id", "receipt", "body", "metadata", "binary_metadata", "group", "name", "attempt", "progress", "time_left", "traceparent", "receive", "partial", "lost_attempts", "attempts_max", "offered_s")

@@ -109,7 +109,7 @@ async def test_answers_overtake_tasks(caller: Caller) -> None:
             )
             requests.put_nowait(None)
             await until(lambda: "DeleteMessage" in calls)
-        if response.ByteSize():
+        if response.tasks or response.answers:
             responses.append(len(response.answers))
 
     await work_stream.WorkStream(caller, requests.get, write).run(pb.WorkRequest(queues={"q": 1}, more=10))

@@ -38,7 +38,7 @@ UNSENT_BYTES_MAX = v1.MESSAGE_BYTES_MAX // 2
 """With so much waiting for the worker, no receive begins. A response ends with the item that passes this size."""
 REPORTING_BYTES_MAX = v1.MESSAGE_BYTES_MAX
 """With more in requests whose reports are under way, no further request is read."""
-DROP_INTERVAL_S = 5.0
+DROP_INTERVAL_S = v1.NOTICE_S
 RECALL_FIRST_S = 0.5
 """So long at most, new receives wait for recalls, whose tasks need the worker's room."""
 FULL_WAIT_S = 1.0
@@ -86,6 +86,9 @@ class WorkStream:
         self._search_turns = asyncio.Semaphore(SEARCHES_MAX)
         self._recalls_first = False
         self._owes_recalled = False
+        self._versions: dict[str, int] = {}
+        """By each queue's id, this has the version of its record at its latest notice."""
+        self._changed_queues: dict[str, bool] = {}
         self._error: CallError | None = None
         self._waits: set[Wait] = set()
         self._full_timer: asyncio.TimerHandle | None = None
@@ -127,6 +130,7 @@ class WorkStream:
                     queue = await call.queue(name, action)
                 check_range(f"queues[{name}]", weight, 1, v1.WEIGHT_MAX)
                 self._caller.attend(queue)
+                self._notice(queue)
                 # a worker runs its tasks side by side, so it must not get two of one FIFO group
                 self._demand.sources.append(Source(name, weight, 1 if queue.fifo else BATCH_MESSAGES_MAX))
         searches = set(stream_recovery.searches(first.recalls))
@@ -329,6 +333,16 @@ class WorkStream:
         while True:
             await asyncio.sleep(DROP_INTERVAL_S)
             self._drop_lapsed()
+            for queue_id, version in self._versions.items():
+                if (
+                    queue := self._caller.gate.queues.driver.directory.queues.get(queue_id)
+                ) and queue.version != version:
+                    self._notice(queue)
+
+    def _notice(self, queue: QueueMetadata) -> None:
+        self._versions[queue.queue_id] = queue.version
+        self._changed_queues[queue.name] = "RedrivePolicy" in queue.attributes
+        self._changed.set()
 
     def _drop_lapsed(self) -> None:
         """Another worker may have these tasks by now. New ones would lapse, too, and each would lose an attempt."""
@@ -348,7 +362,7 @@ class WorkStream:
             response.stream, untold_id = untold_id, ""
             if self._owes_recalled and not self._searches and all(one.task.receive for one in self._unsent):
                 response.recalled, self._owes_recalled = True, False
-            self._owes_response |= bool(response.stream) or response.recalled
+            self._owes_response |= bool(response.stream or response.changed_queues) or response.recalled
             if response.tasks or response.answers or self._owes_response or response.stopped > told_stopped:
                 self._owes_response, told_stopped = False, response.stopped
                 await self._write(response)
@@ -363,6 +377,9 @@ class WorkStream:
         """Answers come first: a worker that waits too long for one gives the stream up, with all tasks on it."""
         self._drop_lapsed()
         response, taken_bytes = pb.WorkResponse(), 0
+        if self._changed_queues:
+            response.changed_queues.update(self._changed_queues)
+            self._changed_queues.clear()
         while self._answers and taken_bytes < UNSENT_BYTES_MAX:
             response.answers.append(answer := self._answers.popleft())
             taken_bytes += answer.ByteSize()
