@@ -195,6 +195,7 @@ class Queue:
                 on_mismatch=partial(self._leave_to_newer, tolerant),
             )
             self._signatures[made.name] = made._signature
+            self._declared.modules[made.name] = re.sub(r"[^\w.]", "_", made.__module__ or "")
             return made
 
         return register
@@ -208,11 +209,15 @@ class Queue:
         attributes = self._declared.attributes | redrive | self._schedules
         return replace(self._declared, attributes=attributes, functions=frozenset(self._signatures))
 
-    async def declare(self, client: Client, *, force: bool = False) -> None:
-        """``force``: overwrite even newer declarations. Raises ClientError, and TypeError for bad annotations."""
+    def _workers_declaration(self) -> Declaration:
+        """Raises TypeError for bad annotations."""
         shapes = {name: one.shape() for name, one in self._signatures.items()}
         self._applied = replace(self.declaration(), shapes=shapes)
-        await self._applied.apply(client, force=force)
+        return self._applied
+
+    async def declare(self, client: Client, *, force: bool = False) -> None:
+        """``force``: overwrite even newer declarations. Raises ClientError, and TypeError for bad annotations."""
+        await self._workers_declaration().apply(client, force=force)
 
     def _schedule(self, function: Submitter[..., Any], cron: str, time_zone: str, *, overlap: bool) -> None:
         try:
