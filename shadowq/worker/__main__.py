@@ -17,6 +17,7 @@ from shadowq.protocol.errors import ConfigError
 from shadowq.telemetry.logs import printable, printable_handler
 from shadowq.v1 import TASKS_MAX
 from shadowq.worker import Client, ClientError, Worker
+from shadowq.worker.dead_letters import protect
 from shadowq.worker.monkey_patching import refuse_gevent
 
 log = logging.getLogger("shadowq.worker")
@@ -33,9 +34,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--ca-file", metavar="FILE", help="CA of their certificates (default: $SHADOWQ_CA_FILE)")
     parser.add_argument("--queues", metavar="NAMES", help="only these of its queues, comma-separated")
     parser.add_argument("--concurrency", metavar="N", type=int, help="maximum concurrent tasks (default: the Worker's)")
-    parser.add_argument(
-        "--declare", action="store_true", help="set its queues to what this code declares, as for a rollback, and exit"
-    )
+    parser.add_argument("--declare", action="store_true", help="set its queues to what this code declares, and exit")
     options = parser.parse_args(arguments)
     try:
         worker = _load(options.app)
@@ -83,10 +82,12 @@ def _adjust(worker: Worker, queues: str | None, concurrency: int | None) -> None
 
 async def _declare(worker: Worker, client: Client) -> None:
     async with client:
-        for name, queue in worker.queues.items():
-            if name in worker.handlers:
-                await queue.declare(client, force=True)
-                log.info("queue %s is as this code declares", name)
+        for name in sorted(worker.handlers, key=len):  # a queue comes before its dead-letter queue
+            if name in worker.queues:
+                await worker.queues[name].declare(client, force=True)
+            elif worker.handlers[name].dead_letters:
+                await protect(client, name, await client.attributes(name), starting=True)
+            log.info("queue %s is as this code declares", name)
 
 
 async def _run(worker: Worker, client: Client) -> None:

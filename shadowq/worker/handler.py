@@ -58,6 +58,7 @@ class Handler:
     attempts: int = 0
     prepare: Callable[[Task, Client], Awaitable[None]] | None = None
     on_mismatch: Callable[[Mismatch, Task, Client], Awaitable[Handler]] | None = None
+    dead_letters: bool = True
 
     @cached_property
     def is_async(self) -> bool:

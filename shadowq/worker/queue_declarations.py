@@ -1,31 +1,95 @@
-"""Makes a queue what its application's code says.
+"""Makes a queue what the running code of its application says.
 
 Model: a queue lists the hashes of its declarations, the current one last. Code whose hash comes earlier is *outdated*.
-Its restart during a deployment looks just like a rollback, so a rollback has to say what it is.
-The list begins with the note HASH:MAX_IN_FLIGHT:MAX_RATE, which has the limits that the current code declares. A limit
-with another value was set by an operator.
-Invariant: only a starting worker changes a queue that exists, and only what code can declare. An outdated one only
-adds the names of its functions. An operator's limit stays until the code changes that limit.
+Its restart during a deployment looks just like a rollback, and a function that was removed looks like one that only
+another worker has. So a worker *calls the roll*: it lists the newer hashes and the functions that it lacks, and every
+running worker strikes its own out. What still stands after ANSWER_S is *absent*, and is removed.
+Invariants: the newest running code sets the limits, and the newest that has a function sets its schedule. It writes
+them only when it starts or takes over. An operator's limit stays until the code changes that limit. A worker that was
+wrongly taken for absent puts back what it declares, so a late answer or a lost update does not last. While all workers
+run the same code, none of them calls the roll.
 """
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import json
 import logging
+import random
+import secrets
+import sys
+import time
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from hashlib import sha256
-from itertools import takewhile
+from importlib.util import find_spec
+from itertools import accumulate, takewhile
 
-from shadowq.protocol.limits import RETENTION_SECONDS_MAX
-from shadowq.v1 import DECLARATIONS, FUNCTIONS, FUNCTIONS_BYTES_MAX
+from shadowq.protocol.dead_letter_queues import dead_letter_queue_attributes
+from shadowq.v1 import DECLARATIONS, FUNCTIONS, FUNCTIONS_BYTES_MAX, NOTICE_S
 from shadowq.worker.channels import ClientError
-from shadowq.worker.client import Client, NewTask
+from shadowq.worker.client import Client, NewTask, redrive_policy
+from shadowq.worker.dead_letters import create_if_missing, keep_in_regions, redrive_in
 
 SCHEDULE_PREFIX = "Schedule.function-"
 DECLARATIONS_MAX = 10
 LIMITS = ("MaxInFlight", "MaxRate")
+ANSWER_S = 2 * NOTICE_S + 1
+"""A worker has the time to answer twice, since another worker's answer may overwrite its first."""
+ROLL_PAUSE_S_MAX = 60.0
+ROLL_PAUSE_SHARE = 0.1
+"""Between roll calls, a worker pauses for this share of the time for which it has run."""
+CALLED_FUNCTIONS_MAX = 20
+ORIGINS_BYTES_MAX = 2_200
+"""With the longest roll call, the record then still fits into its attribute."""
 
 log = logging.getLogger("shadowq.worker")
+
+
+@dataclass
+class Record:
+    """The attribute Declarations. The hashes of ``history`` are its only words without a colon, and come last.
+
+    ``note`` is HASH:MAX_IN_FLIGHT:MAX_RATE of the current code, so a limit with another value was set by an operator.
+    ``roll`` identifies the latest roll call, and ``called`` is what it still lists. ``origins`` has each function's
+    module, and the hash of the code that has declared it.
+    """
+
+    note: str = ""
+    roll: str = ""
+    called: set[str] = field(default_factory=set)
+    origins: dict[str, tuple[str, str]] = field(default_factory=dict)
+    history: list[str] = field(default_factory=list)
+
+    @classmethod
+    def of(cls, attributes: dict[str, str]) -> Record:
+        record = cls()
+        for word in names_in(attributes, DECLARATIONS):
+            match word.split(":"):
+                case ["?", roll, *called]:
+                    record.roll, record.called = roll, set(called)
+                case ["@", function, module, author]:
+                    record.origins[function] = module, author
+                case [_]:
+                    record.history.append(word)
+                case _:
+                    record.note = word
+        return record
+
+    def text(self, scheduled: AbstractSet[str]) -> str:
+        """If not all origins fit, those of the ``scheduled`` functions come first."""
+        roll = self.roll and ":".join(["?", self.roll, *sorted(self.called)])
+        functions = sorted(self.origins, key=lambda name: (name not in scheduled, name))
+        words = [":".join(["@", name, *self.origins[name]]) for name in functions]
+        fitting = sum(size <= ORIGINS_BYTES_MAX for size in accumulate(len(word.encode()) + 1 for word in words))
+        return ",".join(filter(None, [self.note, roll, *words[:fitting], *self.history]))
+
+    def removable(self, functions: AbstractSet[str]) -> set[str]:
+        """Of functions that this worker lacks, those stay that may be in a module which it has merely not imported."""
+        traced = functions & self.origins.keys()
+        elsewhere = {name for name in traced if _is_unimported(self.origins[name][0])}
+        return set(traced if elsewhere else functions) - elsewhere
 
 
 @dataclass(frozen=True)
@@ -37,6 +101,7 @@ class Declaration:
     attributes: dict[str, str]
     functions: frozenset[str] = frozenset()
     shapes: dict[str, str] = field(default_factory=dict)
+    modules: dict[str, str] = field(default_factory=dict)
 
     @property
     def _hash(self) -> str:
@@ -56,39 +121,130 @@ class Declaration:
         await self._create(client)
         return (await client.submit_many(self.queue, [task]))[0]
 
-    async def apply(self, client: Client, *, force: bool = False) -> None:
-        """``force``: also if it is outdated. Later declarations are forgotten, so they can be deployed again."""
-        present, own = await self._present(client), self._hash
-        history = [one for one in names_in(present, DECLARATIONS) if ":" not in one]
-        changes = self._changes(present)
-        for name in () if force else (changes.keys() & present).intersection(self._unchanged_limits(present)):
+    async def apply(self, client: Client, *, force: bool = False, stays: bool = False) -> None:
+        """``force`` applies outdated code, too. Later declarations are forgotten, so they can be deployed again.
+
+        ``stays`` says that ``keep`` follows. Otherwise there is no roll call, and current code removes functions now.
+        """
+        present = await self._present(client)
+        record, leads = Record.of(present), force or not self.is_outdated(present)
+        others, absent = _functions_in(present) - self.functions, set[str]()
+        if force:
+            record.roll, absent = "", others
+        elif not leads:
+            log.warning("queue %s keeps the settings of newer code while a worker runs that code", self.queue)
+        elif not stays:
+            absent = record.removable(others)
+        try:
+            silent = set[str]() if stays else None
+            await self._settle(client, present, record, absent, leads=leads, silent=silent, force=force)
+        except ClientError as error:
+            if error.code != "PERMISSION_DENIED":
+                raise
+            error.text += " Grant that, or run shadowq worker MODULE:NAME --declare with a key that has it."
+            if leads or "RedrivePolicy" not in present:
+                raise
+            log.warning("queue %s lacks the settings of this worker's functions: %s", self.queue, error)
+
+    async def keep(self, client: Client, changed: asyncio.Event) -> None:
+        """Answers and calls the roll, until it is cancelled or a call fails. ``changed`` tells of a changed queue."""
+        began_s, roll, roll_s = time.monotonic(), None, 0.0
+        while True:
+            changed.clear()
+            present = await client.attributes(self.queue)
+            record, now_s = Record.of(present), time.monotonic()
+            is_first = roll is None
+            if record.roll != roll:
+                roll, roll_s = record.roll, now_s
+            newer = self._newer(record.history)
+            doubted = record.removable(_functions_in(present) - self.functions)
+            silent = set(record.called if now_s - roll_s >= ANSWER_S else ())
+            absent = (newer | doubted) & silent if newer <= silent else set()
+            leads = bool(record.history) and record.history[-1] != self._hash and newer <= absent
+            newer, doubted = newer - absent, doubted - absent
+            # the other workers may have seen an open call later, and must get the time to draw their conclusions
+            pause_s = ANSWER_S if record.called else min(ROLL_PAUSE_SHARE * (now_s - began_s), ROLL_PAUSE_S_MAX)
+            is_due = (is_first and not record.called) or now_s - roll_s >= ANSWER_S + pause_s
+            if is_due and not newer | doubted <= record.called:
+                record.called = newer.union(random.sample(sorted(doubted), min(len(doubted), CALLED_FUNCTIONS_MAX)))
+                record.roll = roll = secrets.token_hex(4)
+                roll_s = now_s
+            await self._settle(client, present, record, absent, leads=leads, silent=silent)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(ANSWER_S - (now_s - roll_s) % ANSWER_S if newer or doubted else None):
+                    await changed.wait()
+
+    def _newer(self, history: list[str]) -> set[str]:
+        """Running code that a full history lacks is older than all of it. Otherwise it was taken for absent."""
+        if self._hash in history:
+            return set(history[history.index(self._hash) + 1 :])
+        return set(history) if len(history) >= DECLARATIONS_MAX else set()
+
+    async def _settle(
+        self,
+        client: Client,
+        present: dict[str, str],
+        record: Record,
+        absent: AbstractSet[str],
+        *,
+        leads: bool,
+        silent: AbstractSet[str] | None,
+        force: bool = False,
+    ) -> None:
+        """``leads`` makes this code the current one. ``silent`` has not answered the roll. It is None in a drain."""
+        known, others = set(names_in(present, FUNCTIONS)), _functions_in(present) - self.functions - absent
+        unlisted = self.functions - known if known else set()
+        is_listed = bool(known) or force or (leads and not record.history)
+        ours = self.functions if leads else set() if silent is None else unlisted | self._orphans(record, silent)
+        wanted = {SCHEDULE_PREFIX + name: self.attributes.get(SCHEDULE_PREFIX + name, "") for name in absent | ours}
+        (dead, attempts), own_policy = redrive_in(present.get("RedrivePolicy", "")), self.attributes["RedrivePolicy"]
+        if leads or not dead:
+            dead = self.dead_letter_queue
+        if leads or unlisted or not attempts:  # the functions of other workers may need more attempts than these
+            wanted["RedrivePolicy"] = redrive_policy(dead, max(attempts if others else 0, redrive_in(own_policy)[1]))
+        changes = _changes(present, (self.attributes if leads else {}) | wanted)
+        for name in () if force else (changes.keys() & present).intersection(self._unchanged_limits(record)):
             text = (
                 "queue %s keeps the %s that an operator has set: %s. To reset it: shadowq worker MODULE:NAME --declare"
             )
             log.warning(text, self.queue, name, present[name])
             del changes[name]
-        if self.is_outdated(present) and not force:
-            text = "queue %s keeps the %s of newer code. To roll back, run: shadowq worker MODULE:NAME --declare"
-            log.warning(text, self.queue, ", ".join(changes) or "functions")
-            known = names_in(present, FUNCTIONS)
-            changes, record = {}, {FUNCTIONS: _listed(self.functions.union(known)) if known else ""}
-        else:
-            history = [*takewhile(lambda one: one != own, history), own][-DECLARATIONS_MAX:]
-            note = ":".join([own, *(self.attributes.get(name, "") for name in LIMITS)])
-            record = {FUNCTIONS: _listed(self.functions), DECLARATIONS: ",".join([note, *history])}
-        record = {name: text for name, text in record.items() if text != present.get(name, "")}
-        if changes or record:
-            await self._change(client, changes, record, force=force)
+        if leads:
+            older = takewhile(lambda one: one != self._hash and one not in absent, record.history)
+            record.history = [*older, self._hash][-DECLARATIONS_MAX:]
+            record.note = ":".join([self._hash, *(self.attributes.get(name, "") for name in LIMITS)])
+        record.called -= {self._hash, *self.functions, *absent}
+        record.origins = {name: origin for name, origin in record.origins.items() if name not in absent}
+        for name, module in self.modules.items():
+            if name in ours:
+                record.origins[name] = module, self._hash
+            elif silent is not None and record.history:  # workers of release 0.5 leave no origins
+                record.origins.setdefault(name, (module, record.history[-1]))
+        texts = {
+            FUNCTIONS: _listed(self.functions | others) if is_listed else "",
+            DECLARATIONS: record.text(_scheduled_in(present | changes)),
+        }
+        texts = {name: text for name, text in texts.items() if text != present.get(name, "")}
+        await keep_in_regions(client, self.queue, present, dead)
+        if "RedrivePolicy" in changes:
+            await create_if_missing(client, dead, **dead_letter_queue_attributes(present))
+        if changes or texts:
+            await self._change(client, changes, texts, force=force)
 
-    def _unchanged_limits(self, present: dict[str, str]) -> list[str]:
+    def _orphans(self, record: Record, silent: AbstractSet[str]) -> set[str]:
+        """Returns those of this code's functions that older or absent code has declared last."""
+        entitled = {self._hash, *(self._newer(record.history) - silent)}
+        traced = self.functions & record.origins.keys() if self._hash in record.history else ()
+        return {name for name in traced if record.origins[name][1] not in entitled}
+
+    def _unchanged_limits(self, record: Record) -> list[str]:
         """Those that the queue's current declaration has just as this one. Workers of release 0.4 leave no note."""
-        words = names_in(present, DECLARATIONS)
-        if not words:
+        if not record.history:
             return [name for name in LIMITS if not self.attributes.get(name)]
-        if words[-1] == self._hash:
+        if record.history[-1] == self._hash:
             return list(LIMITS)
-        noted, *limits = words[0].split(":")
-        pairs = zip(LIMITS, limits, strict=False) if noted == words[-1] else ()
+        noted, *limits = record.note.split(":")
+        pairs = zip(LIMITS, limits, strict=False) if noted == record.history[-1] else ()
         return [name for name, text in pairs if text == self.attributes.get(name, "")]
 
     async def _present(self, client: Client) -> dict[str, str]:
@@ -100,18 +256,8 @@ class Declaration:
         await self._create(client)
         return await client.attributes(self.queue)
 
-    def _changes(self, present: dict[str, str]) -> dict[str, str]:
-        wanted = {name: "" for name in present if name.startswith(SCHEDULE_PREFIX)} | self.attributes
-        changes = {name: text for name, text in wanted.items() if _meaning(text) != _meaning(present.get(name, ""))}
-        if paused := present.get("PausedSchedules"):
-            left = ",".join(name for name in paused.split(",") if changes.get(f"Schedule.{name}") != "")
-            changes |= {} if left == paused else {"PausedSchedules": left}
-        return changes
-
     async def _change(self, client: Client, changes: dict[str, str], record: dict[str, str], *, force: bool) -> None:
         """A worker can do without the record, which a cluster refuses until its upgrade from 0.2 is finished."""
-        if "RedrivePolicy" in changes:
-            await self._create_dead_letter_queue(client)
         if changes:
             log.info("changing queue %s to what its code declares: %s", self.queue, changes)
         try:
@@ -124,33 +270,47 @@ class Declaration:
             log.warning("queue %s has not recorded this worker's functions: %s", self.queue, error)
 
     async def _create(self, client: Client) -> None:
-        await self._create_dead_letter_queue(client)
-        await _create_if_missing(client, self.queue, **{name: text for name, text in self.attributes.items() if text})
-
-    async def _create_dead_letter_queue(self, client: Client) -> None:
-        await _create_if_missing(client, self.dead_letter_queue, MessageRetentionPeriod=RETENTION_SECONDS_MAX)
+        await create_if_missing(client, self.dead_letter_queue, **dead_letter_queue_attributes({}))
+        await create_if_missing(client, self.queue, **{name: text for name, text in self.attributes.items() if text})
 
 
 def names_in(attributes: dict[str, str], name: str) -> list[str]:
     return attributes[name].split(",") if name in attributes else []
 
 
-def _listed(functions: frozenset[str]) -> str:
+def _scheduled_in(attributes: dict[str, str]) -> set[str]:
+    names = (name for name, text in attributes.items() if text and name.startswith(SCHEDULE_PREFIX))
+    return {name.removeprefix(SCHEDULE_PREFIX) for name in names}
+
+
+def _functions_in(attributes: dict[str, str]) -> set[str]:
+    return _scheduled_in(attributes).union(names_in(attributes, FUNCTIONS))
+
+
+def _is_unimported(module: str) -> bool:
+    """Whether this program has the module, or a package above it, without having imported it. It imports nothing."""
+    for name in accumulate(module.split("."), "{}.{}".format):
+        if name not in sys.modules:
+            with contextlib.suppress(ImportError, ValueError):
+                return find_spec(name) is not None
+            break
+    return False
+
+
+def _listed(functions: AbstractSet[str]) -> str:
     """Empty if they are too many. Then the queue accepts any."""
     text = ",".join(sorted(functions))
     return text if len(text) <= FUNCTIONS_BYTES_MAX else ""
 
 
-async def _create_if_missing(client: Client, queue: str, **attributes: object) -> None:
-    try:
-        await client.create_queue(queue, **attributes)
-    except ClientError as error:
-        if error.code != "ALREADY_EXISTS":
-            raise
+def _changes(present: dict[str, str], wanted: dict[str, str]) -> dict[str, str]:
+    changes = {name: text for name, text in wanted.items() if _meaning(text) != _meaning(present.get(name, ""))}
+    if paused := present.get("PausedSchedules"):
+        left = ",".join(name for name in paused.split(",") if changes.get(f"Schedule.{name}") != "")
+        changes |= {} if left == paused else {"PausedSchedules": left}
+    return changes
 
 
 def _meaning(text: str) -> object:
     value = json.loads(text or "null")
-    if isinstance(value, dict) and "deadLetterTargetArn" in value:
-        return value["deadLetterTargetArn"].rpartition(":")[2], value["maxReceiveCount"]
-    return value
+    return redrive_in(text) if isinstance(value, dict) and "deadLetterTargetArn" in value else value

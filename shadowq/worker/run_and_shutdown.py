@@ -20,23 +20,28 @@ from shadowq.client.identity import worker_name
 from shadowq.client.poison_tasks import is_suspect
 from shadowq.client.tracing import is_traced, span
 from shadowq.protocol.tasks import NO_REPORT
+from shadowq.v1 import NOTICE_S
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.worker import outcomes
 from shadowq.worker.channels import ClientError
 from shadowq.worker.client import Client, Counts
 from shadowq.worker.concurrency import STALLED_S, Held, Slots
 from shadowq.worker.current import TARGET, TASK
+from shadowq.worker.dead_letters import HANDLER_ATTEMPTS_MIN, protect, unprotected
 from shadowq.worker.functions import Queue
 from shadowq.worker.handler import Handler, Mismatch, NotHere
 from shadowq.worker.heartbeats import TaskLease
 from shadowq.worker.hooks import Hooks
 from shadowq.worker.pools import Processes, Threads
-from shadowq.worker.task import Fail, Snooze, Task
+from shadowq.worker.queue_declarations import Declaration
+from shadowq.worker.task import Fail, Retry, Snooze, Task
 from shadowq.worker.work_stream import Link
 
 GIVE_BACK_S = 4.0
 """How long a worker that stops waits for the answers to its last reports."""
 OUTAGE_BACKOFF = Backoff(0.2, 1)
+REFUSED_PAUSE_S = 60.0
+"""A running worker waits so long before it repeats a change of settings that was refused."""
 IDLE_LOOK_S = 0.01
 HELD_UP_LOOKS = 25
 """Tasks in a paused queue or behind a delayed FIFO head count as waiting, but never arrive. After this many looks
@@ -69,7 +74,9 @@ class Application(Protocol):
 class Run:
     """``failures``: None, unless the worker only drains its queues."""
 
-    def __init__(self, worker: Application, client: Client, failures: list[BaseException] | None) -> None:
+    def __init__(
+        self, worker: Application, client: Client, failures: list[BaseException] | None, *, one_by_one: bool = False
+    ) -> None:
         self.client = client
         self._worker = worker
         self._failures = failures
@@ -81,8 +88,15 @@ class Run:
         self._over = asyncio.Event()
         self._threads = Threads()
         self._processes = Processes(self._threads, worker.hooks)
-        self._slots = Slots(worker.concurrency, worker.processes)
+        self._slots = Slots(1 if one_by_one else worker.concurrency, worker.processes)
         self._links = self._slots.links.values()
+        self._changed = {queue: asyncio.Event() for queue in worker.handlers}
+        self._declarations: dict[str, Declaration] = {}
+        self._retried_s: dict[str, int] = {}
+        """What ``protect`` has returned for each handler's queue."""
+        self._unreadable: dict[str, ClientError] = {}
+        self._bare: set[str] = set()
+        """The queues that had no RedrivePolicy at their latest notice."""
 
     async def run(self) -> None:
         self._preparing = asyncio.create_task(self._queues())
@@ -101,14 +115,17 @@ class Run:
         links = [asyncio.create_task(link.run()) for link in self._links]
         ended = asyncio.create_task(asyncio.wait(links, return_when=asyncio.FIRST_EXCEPTION))
         ended.add_done_callback(lambda _: self._over.set())
-        looking = asyncio.create_task(self._slots.keep_looking())
+        background = [asyncio.create_task(self._slots.keep_looking())]
+        if self._failures is None:
+            background += [asyncio.create_task(self._keep_settings(queue)) for queue in queues]
         try:
             if self._failures is not None:
                 await self._until_idle(queues)
                 self._stop()
             await self._over.wait()
         finally:
-            looking.cancel()
+            for running in background:
+                running.cancel()
             await self._give_back(links)
         for link in links:
             if not link.cancelled():
@@ -119,8 +136,51 @@ class Run:
     async def _queues(self) -> list[str]:
         for name, declared in self._worker.queues.items():
             if name in self._worker.handlers:
-                await self._despite_outages(declared.declare)
+                declaration = self._declarations[name] = declared._workers_declaration()
+                await self._despite_outages(partial(declaration.apply, stays=self._failures is None))
+        for queue in sorted(self._worker.handlers, key=len):  # a queue comes before its dead-letter queue
+            if queue not in self._declarations:
+                await self._despite_outages(partial(self._protect, queue, starting=True))
         return [queue for queue in self._worker.handlers if self._failures is None or await self._exists(queue)]
+
+    async def _protect(self, queue: str, client: Client, *, starting: bool = False) -> None:
+        """If the queue is missing or the key may not read it, the stream tells what it lacks."""
+        if not self._worker.handlers[queue].dead_letters:
+            return
+        try:
+            present = await client.attributes(queue)
+        except ClientError as error:
+            if error.code == "PERMISSION_DENIED":
+                self._unreadable[queue] = error
+            elif error.code != "NOT_FOUND":
+                raise
+        else:
+            self._retried_s[queue] = await protect(client, queue, present, starting=starting)
+
+    def _notice(self, queue: str, has_policy: bool) -> None:
+        self._changed[queue].set()
+        if has_policy:
+            self._bare.discard(queue)
+            return
+        self._bare.add(queue)
+        if queue in self._unreadable:
+            self._refused(unprotected(queue, self._unreadable[queue]))
+
+    async def _keep_settings(self, queue: str) -> None:
+        """It waits for a first notice. Without notices, a worker could not answer a roll call, so none calls it."""
+        changed = self._changed[queue]
+        while queue not in self._unreadable and await changed.wait():
+            changed.clear()
+            try:
+                if queue in self._declarations:
+                    await self._declarations[queue].keep(self.client, changed)
+                await self._protect(queue, self.client)
+            except ClientError as error:
+                if queue in self._bare and error.retry_after_s is None:
+                    self._refused(error)
+                log.warning("cannot keep the settings of queue %s, trying again: %s", queue, error)
+                await asyncio.sleep(REFUSED_PAUSE_S if error.retry_after_s is None else NOTICE_S)
+                changed.set()
 
     async def _despite_outages(self, call: Callable[[Client], Awaitable[T]]) -> T:
         backoff = pauses(OUTAGE_BACKOFF)
@@ -152,6 +212,7 @@ class Run:
             room=partial(self._slots.room, process),
             take=self._take,
             refused=self._refused,
+            notice=self._notice,
         )
 
     def _refused(self, error: ClientError) -> None:
@@ -222,6 +283,7 @@ class Run:
         if task.queue in self._worker.queues:
             handler = self._worker.queues[task.queue].handler_of(task)
         exhausted = handler.is_exhausted(task.attempt, given.lost_attempts)
+        exhausted |= given.lost_attempts >= HANDLER_ATTEMPTS_MIN and bool(self._retried_s.get(task.queue))
         suspect = is_suspect(task.attempt, given.lost_attempts, handler.attempts or given.attempts_max)
         held.running = self._loop.create_task(_give_up(held) if exhausted else self._outcome(handler, held, deadline_s))
         lease = TaskLease(task.queue, held.receipt, partial(_lost, held))
@@ -262,9 +324,13 @@ class Run:
             if self._failures is not None:
                 self._failures.append(error)
             is_last = not isinstance(error, Fail) and await self._is_last_attempt(handler, held.task)
+            is_last |= not isinstance(error, Retry) and self._has_failed_for_long(held.task)
             return outcomes.failed(handler, held.task, error, is_last=is_last)
         finally:
             self._slots.release(held)
+
+    def _has_failed_for_long(self, task: Task) -> bool:
+        return task.attempt >= HANDLER_ATTEMPTS_MIN and 0 < self._retried_s.get(task.queue, 0) <= (task.offered_s or 0)
 
     async def _is_last_attempt(self, handler: Handler, task: Task) -> bool:
         """A first delivery does not count if no worker has finished it: it may never have reached one."""

@@ -37,6 +37,7 @@ class Link:
     """``room``: for how many more tasks the worker has room. ``take``: gets each task.
 
     ``refused``: gets an error that another attempt would not fix. It must call ``stop``.
+    ``notice`` gets each of a response's ``changed_queues``, before the worker asks for tasks.
     """
 
     def __init__(
@@ -49,6 +50,7 @@ class Link:
         room: Callable[[], int],
         take: Callable[[pb.Task], None],
         refused: Callable[[ClientError], None],
+        notice: Callable[[str, bool], None],
     ) -> None:
         self.changed = asyncio.Event()
         self.leases = Reports(wake=self.changed.set)
@@ -57,6 +59,7 @@ class Link:
         self.managers = managers
         self.room = room
         self.take = take
+        self.notice = notice
         self.stopping = False
         self.paused = False
         """The worker withdraws what it has asked for. Only the end of a stream does that, so another one begins."""
@@ -216,6 +219,8 @@ class _Stream:
                 self._prober.failover.heard(self.manager.index)
                 for answer in () if self.abandoned.done() else response.answers:
                     link.leases.take_answer(answer)
+                for changed in response.changed_queues.items():
+                    link.notice(*changed)
                 self._attempt.waits &= not response.tasks
                 self._asked -= len(response.tasks)
                 self._take(response)

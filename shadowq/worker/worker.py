@@ -11,6 +11,7 @@ from shadowq import v1
 from shadowq.client.backoff import Backoff
 from shadowq.protocol.dead_letter_queues import dead_letter_queue_name
 from shadowq.worker.client import Client
+from shadowq.worker.django_connections import borrowing_test_connections
 from shadowq.worker.functions import Queue
 from shadowq.worker.handler import DEFAULT_BACKOFF, Handler, check_function, check_range
 from shadowq.worker.hooks import AroundHook, Hooks, StartHook, check_hook
@@ -64,10 +65,12 @@ class Worker:
         timeout_s: float | None = None,
         backoff: Backoff = DEFAULT_BACKOFF,
         process: bool = False,
+        dead_letters: bool = True,
     ) -> Callable[[H], H]:
         """Makes a function the queue's handler. A plain ``def`` runs in a thread, or with ``process`` in a process.
 
         What it returns is the task's result. After an exception, or ``timeout_s``, the task is retried.
+        A queue without a dead-letter queue gets one, unless ``dead_letters`` is False. Then failed tasks are dropped.
         """
         if not isinstance(queue, str):
             raise TypeError('name the queue: @app.task("emails")')
@@ -77,7 +80,7 @@ class Worker:
             if queue in self.handlers:
                 raise ValueError(f"queue {queue} has a handler already")
             check_function(function, process=process)
-            self.handlers[queue] = Handler(function, weight, timeout_s, backoff, process)
+            self.handlers[queue] = Handler(function, weight, timeout_s, backoff, process, dead_letters=dead_letters)
             return function
 
         return register
@@ -140,8 +143,9 @@ class Worker:
     async def drain(self, client: Client | None = None) -> list[BaseException]:
         """For tests: runs until only delayed tasks are left, and skips missing queues. Returns what handlers raised."""
         failures: list[BaseException] = []
-        async with contextlib.nullcontext(client) if client else Client() as used:
-            await self._carry_out(Run(self, used, failures))
+        connected = contextlib.nullcontext(client) if client else Client()
+        async with connected as used, borrowing_test_connections() as share_connections:
+            await self._carry_out(Run(self, used, failures, one_by_one=share_connections))
         return failures
 
     def stop(self) -> None:

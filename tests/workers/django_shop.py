@@ -115,3 +115,24 @@ class TestInATransaction(TestCase):
             in_thread.submit(False)
             assert drain() == []
             assert connection.cursor().execute("select count(*) from orders").fetchone() == (0,)
+
+    def test_tasks_share_the_transaction_of_the_test(self):
+        shop = Worker()
+        queue = shop.queue("shared")
+
+        @queue.task(attempts=1)
+        def copy() -> None:
+            with transaction.atomic():
+                connection.cursor().execute("insert into carts select max(id) + 1 from carts")
+
+        @queue.task(attempts=1)
+        async def copy_later() -> None:
+            await sync_to_async(copy)()
+
+        connection.cursor().execute("create table carts as select 1 as id")
+        for drain in (async_to_sync(shop.drain), lambda: asyncio.run(shop.drain())):
+            for function in (copy, copy, copy_later):
+                function.submit()
+            assert drain() == []
+        assert connection.cursor().execute("select max(id) from carts").fetchone() == (7,)
+        assert not transaction.get_connection().allow_thread_sharing

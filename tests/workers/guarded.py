@@ -8,11 +8,14 @@ from pathlib import Path
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
 
-ADMIN, RECEIVER, SINGLE, SLOW, LEAVER = (
-    (name, name.ljust(40, "x")) for name in ("admin", "receiver", "single", "slow", "leaver")
+ADMIN, RECEIVER, SINGLE, SLOW, LEAVER, CONSUMER, READER = (
+    (name, name.ljust(40, "x")) for name in ("admin", "receiver", "single", "slow", "leaver", "consumer", "reader")
 )
+_WORK = ["ReceiveMessage", "ChangeMessageVisibility", "DeleteMessage"]
 _SPECIAL = {
     RECEIVER: {"grants": [{"actions": ["ReceiveMessage"], "queues": ["*"]}]},
+    CONSUMER: {"grants": [{"actions": _WORK, "queues": ["*"]}]},
+    READER: {"grants": [{"actions": [*_WORK, "GetQueueAttributes"], "queues": ["*"]}]},
     SINGLE: {"connections_max": 1},
     SLOW: {"requests_per_second": 2},
 }
@@ -24,6 +27,6 @@ def write_keys(data: Path, *keys: tuple[str, str]) -> None:
 
 
 def guarded_cluster(data: Path, *settings: str, trace_endpoint: str | None = None) -> LocalCluster:
-    write_keys(data, ADMIN, RECEIVER, SINGLE, SLOW, LEAVER)
+    write_keys(data, ADMIN, RECEIVER, SINGLE, SLOW, LEAVER, CONSUMER, READER)
     commands = Commands(["--require-auth", f"--keys-file={data}/keys.json", *settings], trace_endpoint)
     return LocalCluster(data, regions=["one"], port=0, streams=True, commands=commands)

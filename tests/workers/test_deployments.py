@@ -32,7 +32,7 @@ async def test_an_old_worker_that_restarts_undoes_nothing(caplog: pytest.LogCapt
     assert (newest["MaxRate"], "Schedule.function-former" in newest) == ("900", False)
     await old.drain()
     assert BlockingClient().attributes("q") == newest | {"Functions": "added,former"}
-    assert "of newer code. To roll back" in caplog.text
+    assert "keeps the settings of newer code" in caplog.text
 
 
 @pytest.mark.parametrize("declared", [None, 500])
@@ -79,7 +79,7 @@ async def test_the_first_worker_keeps_a_limit_that_its_code_does_not_mention() -
 
 
 @pytest.mark.long
-async def test_a_rollback_is_declared() -> None:
+async def test_a_rollback_can_be_declared() -> None:
     await old.drain()
     before = BlockingClient().attributes("q")
     await new.drain()

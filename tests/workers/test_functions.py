@@ -18,6 +18,7 @@ import boto3
 import pytest
 
 from shadowq import Backoff, BlockingClient, Client, ClientError, ConversionWarning, TaskFailed, Worker, current_task
+from shadowq.worker.queue_declarations import Record
 from shadowq_dev.testing import ShadowQ
 from shadowq_tools.local_cluster.ports import free_ports
 from tests.waiting import until, wait_for
@@ -152,7 +153,8 @@ async def test_a_worker_makes_its_queue_what_the_code_says(shadowq: ShadowQ, cap
     await new.drain()
     found = client.attributes("q")
     assert found.pop("RedrivePolicy").endswith(':other","maxReceiveCount":9}')
-    assert (found.pop("Functions"), found.pop("Declarations").count(",")) == ("x", 1)
+    assert (found.pop("Functions"), len(Record.of(found).history)) == ("x", 2)
+    del found["Declarations"]
     assert found == {"FairQueue": "false", "MaxInFlight": "2", "StatusRetentionSeconds": "604800"}
 
 

@@ -20,14 +20,14 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 
 from distribution_manager.frontends.grpc.orca_pb2 import LoadReport
-from shadowq import Client, ClientError, NewTask, Worker, watch_token
+from shadowq import Client, ClientError, NewTask, Worker, redrive_policy, watch_token
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.v1.token_key import token_key
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.deployment.conftest import make_certificate
 from tests.otlp_receiver import Receiver, receiving
 from tests.waiting import until, wait_for
-from tests.workers.guarded import ADMIN, LEAVER, RECEIVER, SINGLE, SLOW, guarded_cluster, write_keys
+from tests.workers.guarded import ADMIN, CONSUMER, LEAVER, READER, RECEIVER, SINGLE, SLOW, guarded_cluster, write_keys
 from tests.workers.streams import OK, report, take
 
 pytestmark = [pytest.mark.slow, pytest.mark.cluster]
@@ -82,9 +82,26 @@ async def test_grants_apply_and_a_revoked_key_loses_its_stream(cluster: LocalClu
                 await call
         running = asyncio.create_task(worker_of("grants").run(leaver))
         assert (await leaver.wait("grants", task)).attempts == 1
-        write_keys(cluster.data_dir, ADMIN, RECEIVER, SINGLE, SLOW)
+        write_keys(cluster.data_dir, ADMIN, RECEIVER, SINGLE, SLOW, CONSUMER, READER)
         with pytest.raises(ClientError, match=r"UNAUTHENTICATED.*revoked"):
             await running
+
+
+async def test_a_key_that_cannot_make_a_dead_letter_queue_takes_no_task(cluster: LocalCluster) -> None:
+    async with connect(cluster, ADMIN) as admin:
+        for key in (CONSUMER, READER):
+            await admin.create_queue(queue := key[0], StatusRetentionSeconds=600)
+            task = await admin.submit(queue, "x")
+            async with connect(cluster, key) as client:
+                with pytest.raises(ClientError, match=r"has no dead-letter queue.*--declare.*dead_letters=False"):
+                    await worker_of(queue).run(client)
+                assert (await admin.status(queue, task)).attempts == 0
+                await admin.create_queue("failed")
+                await admin.set_attributes(queue, RedrivePolicy=redrive_policy("failed", 3))
+                running = asyncio.create_task(worker_of(queue).run(client))
+                assert (await admin.wait(queue, task)).state == "done"
+                running.cancel()
+                await asyncio.wait([running])
 
 
 async def test_a_throttled_submission_goes_on_where_it_stopped(cluster: LocalCluster) -> None:

@@ -1,0 +1,87 @@
+"""Gives a task queue its dead-letter queue.
+
+Model: a RedrivePolicy must limit the attempts, so a handler's queue gets the highest limit there is. Under that policy
+the worker gives a task up earlier, once it has failed for a whole retention period or keeps crashing workers.
+Invariants: a worker takes no task that its failure would drop, unless its handler asks for that. It never replaces the
+RedrivePolicy of a handler's queue.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+
+from shadowq.protocol.dead_letter_queues import dead_letter_queue_attributes, dead_letter_queue_name
+from shadowq.protocol.limits import RETENTION_SECONDS_DEFAULT
+from shadowq.worker.channels import ClientError
+from shadowq.worker.client import Client, redrive_policy
+
+HANDLER_ATTEMPTS_MAX = 1_000
+HANDLER_ATTEMPTS_MIN = 5
+"""A task gets this many however old it is. It is given up when it has lost as many in a row to crashes."""
+HANDLER_STATUS_S = 3_600
+SHADOWS_DEFAULT = 2
+
+log = logging.getLogger("shadowq.worker")
+
+
+def redrive_in(text: str) -> tuple[str, int]:
+    """Returns the dead-letter queue and the attempts of a RedrivePolicy, or ("", 0) for an empty text."""
+    policy = json.loads(text or "{}")
+    return policy.get("deadLetterTargetArn", "").rpartition(":")[2], int(policy.get("maxReceiveCount", 0))
+
+
+async def create_if_missing(client: Client, queue: str, **attributes: object) -> None:
+    try:
+        await client.create_queue(queue, **attributes)
+    except ClientError as error:
+        if error.code != "ALREADY_EXISTS":
+            raise
+
+
+async def keep_in_regions(client: Client, queue: str, present: dict[str, str], dead: str) -> None:
+    """Confines the dead-letter queue ``dead`` to the queue's AllowedRegions, if it has the name that ShadowQ gives."""
+    allowed = present.get("AllowedRegions")
+    if not allowed or dead != dead_letter_queue_name(queue):
+        return
+    regions = set(allowed.split(","))
+    try:
+        if not regions.issuperset((await client.attributes(dead)).get("AllowedRegions", "").split(",")):
+            shadows = {"ShadowFactor": len(regions) - 1} if len(regions) <= SHADOWS_DEFAULT else {}
+            await client.set_attributes(dead, AllowedRegions=allowed, **shadows)
+    except ClientError as error:
+        if error.code != "NOT_FOUND":
+            error.text = f"Queue {dead} needs the AllowedRegions of queue {queue}, which are {allowed}: {error.text}"
+            raise
+
+
+async def protect(client: Client, queue: str, present: dict[str, str], *, starting: bool) -> int:
+    """Prepares a handler's queue. Returns for how many seconds its tasks are retried, or 0 if its own policy says."""
+    default = dead_letter_queue_name(queue), HANDLER_ATTEMPTS_MAX
+    redrive = redrive_in(present.get("RedrivePolicy") or redrive_policy(*default))
+    await keep_in_regions(client, queue, present, redrive[0])
+    if "RedrivePolicy" not in present:
+        try:
+            await create_if_missing(client, redrive[0], **dead_letter_queue_attributes(present))
+            await client.set_attributes(queue, RedrivePolicy=redrive_policy(*redrive))
+        except ClientError as error:
+            if error.retry_after_s is not None:
+                raise
+            raise unprotected(queue, error) from None
+        log.info("queue %s now has the dead-letter queue %s", queue, redrive[0])
+    if starting and "StatusRetentionSeconds" not in present:  # without it, a plain message expires as in SQS
+        try:
+            await client.set_attributes(queue, StatusRetentionSeconds=HANDLER_STATUS_S)
+        except ClientError as error:
+            log.warning("queue %s lacks StatusRetentionSeconds, so its expired messages are dropped: %s", queue, error)
+    return int(present.get("MessageRetentionPeriod", RETENTION_SECONDS_DEFAULT)) if redrive == default else 0
+
+
+def unprotected(queue: str, cause: ClientError) -> ClientError:
+    return ClientError(
+        cause.code,
+        f"Queue {queue} has no dead-letter queue, and this worker cannot set one up. Give the queue a RedrivePolicy, "
+        "or run shadowq worker MODULE:NAME --declare with a key that has CreateQueue and SendMessage on "
+        f"{dead_letter_queue_name(queue)}, and GetQueueAttributes and SetQueueAttributes on {queue}. To drop failed "
+        f"tasks instead, register the handler with dead_letters=False. The cause: {cause.text}",
+    )
