@@ -32,8 +32,9 @@ class RefusalReason(enum.Enum):
     NOT_IN_FLIGHT = "The message is visible again."
     VISIBILITY_TOO_LONG = "The message would stay invisible for longer than the limit, counted from its receive."
     UNKNOWN_MESSAGE = (
-        "The queue knows no such message. It knows those that were sent with a shadowq. attribute, "
-        "or while it had StatusRetentionSeconds."
+        "The queue knows no such message. A name is found only with the group in which the message was sent: pass "
+        "group= in Python, or write NAME GROUP in SQS. The queue knows the messages that were sent with a shadowq. "
+        "attribute, or while it had StatusRetentionSeconds, and forgets them that long after their end."
     )
     NOT_WAITING = "Only a message that waits can be cancelled. This one is in flight, or has ended."
     CANCELLED = "The task has been cancelled."

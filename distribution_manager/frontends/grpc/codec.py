@@ -23,7 +23,7 @@ from distribution_manager.queues.message_validation import (
     pack_attributes,
     unpack_attributes,
 )
-from distribution_manager.queues.results import Message
+from distribution_manager.queues.results import Message, RefusalReason
 from shadowq.protocol.commands import Content
 from shadowq.protocol.tasks import Status
 from shadowq.v1 import FUNCTION
@@ -136,7 +136,7 @@ def task_of(queue: str, message: Message, unix_ms: int) -> pb.Task:
 
 def status_of(task: str, status: Status | None) -> pb.TaskStatus:
     if status is None:
-        return pb.TaskStatus(task=task)
+        return pb.TaskStatus(task=task, reason=RefusalReason.UNKNOWN_MESSAGE.value)
     found = pb.TaskStatus(
         task=task,
         id=status.message_id,
