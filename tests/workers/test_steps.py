@@ -6,6 +6,7 @@ import asyncio
 import threading
 from datetime import date, timedelta
 
+import boto3
 import pytest
 
 from shadowq import BlockingClient, Client, ClientError, Fail, TaskFailed, Worker
@@ -151,3 +152,15 @@ async def test_a_running_task_is_cancelled(client: Client) -> None:
     status = job.status()
     assert (status.state, status.attempts, status.failures) == ("cancelled", 1, ())
     assert dependent.status().reason == f"dependency {job.id}: cancelled"
+
+
+async def test_a_name_without_its_group_is_blamed_on_the_group(client: Client) -> None:
+    await client.submit("q", "x", name="remind", group="acme", delay=60)
+    assert "group" in (await client.wait("q", "remind")).reason
+    for call in (client.cancel("q", "remind"), client.submit("q", "y", after=["remind"])):
+        with pytest.raises(ClientError, match=r"only with the group|own queue and group"):
+            await call
+    sqs = boto3.client("sqs")
+    assert "NAME GROUP" in str(sqs.get_queue_attributes(QueueUrl="q", AttributeNames=["Status.remind"]))
+    with pytest.raises(sqs.exceptions.ClientError, match="NAME GROUP"):
+        sqs.delete_message(QueueUrl="q", ReceiptHandle="cancel:remind")

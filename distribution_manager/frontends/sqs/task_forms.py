@@ -9,6 +9,8 @@ A reference is a message id, a name, or a name, a space and a group id.
 
 from __future__ import annotations
 
+import re
+
 import msgspec
 
 from distribution_manager.access.access_control import AccessDeniedError
@@ -21,6 +23,7 @@ from distribution_manager.queues.results import RefusalReason
 CANCEL = "cancel:"
 STATUS = "Status."
 TEXT_MARK = "#"
+_is_message_id = re.compile(r"[0-9a-f-]{36}").fullmatch
 
 
 def split_texts(handles: list[str]) -> tuple[list[str], list[str]]:
@@ -51,9 +54,16 @@ async def statuses(call: Call, queue: QueueMetadata, names: list[str]) -> dict[s
         call.check_permission(queue.name, queue, "ReceiveMessage")
     found = await call.queues.describe(queue, [_reference(name, STATUS) for name in names], call.principal)
     return {
-        name: msgspec.json.encode({"state": "unknown"} if status is None else status.for_clients()).decode()
+        name: msgspec.json.encode(_unknown(name) if status is None else status.for_clients()).decode()
         for name, status in zip(names, found, strict=True)
     }
+
+
+def _unknown(name: str) -> dict[str, str]:
+    """The status has a reason if it was asked for by a name without a group."""
+    if " " in name or _is_message_id(name.removeprefix(STATUS)):
+        return {"state": "unknown"}
+    return {"state": "unknown", "reason": RefusalReason.UNKNOWN_MESSAGE.value}
 
 
 def _reference(text: str, prefix: str) -> tuple[str, str]:
