@@ -8,10 +8,11 @@ from pathlib import Path
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
 
-ADMIN, RECEIVER, SINGLE, SLOW, LEAVER, CONSUMER, READER = (
-    (name, name.ljust(40, "x")) for name in ("admin", "receiver", "single", "slow", "leaver", "consumer", "reader")
-)
 _WORK = ["ReceiveMessage", "ChangeMessageVisibility", "DeleteMessage"]
+CONSUMER, READER = ((name, name.ljust(40, "x")) for name in ("consumer", "reader"))
+ADMIN, RECEIVER, SINGLE, SLOW, LEAVER = (
+    (name, name.ljust(40, "x")) for name in ("admin", "receiver", "single", "slow", "leaver")
+)
 _SPECIAL = {
     RECEIVER: {"grants": [{"actions": ["ReceiveMessage"], "queues": ["*"]}]},
     CONSUMER: {"grants": [{"actions": _WORK, "queues": ["*"]}]},

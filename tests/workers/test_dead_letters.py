@@ -103,15 +103,14 @@ async def test_a_handled_dead_letter_queue_gets_its_own(shadowq: ShadowQ, client
 
 async def test_dead_letters_stay_in_the_allowed_regions(client: Client) -> None:
     worker = raising(Fail(), "mails")
-    for name in ("made", "narrowed"):
+    for name in ("made", "older"):
         worker.queue(name).task("f")(lambda: None)
-    for name in ("mails", "made"):
-        await client.create_queue(name, AllowedRegions="local")
+    await client.create_queue("older-dead")
+    for name in ("mails", "made", "older"):
+        await client.create_queue(name, AllowedRegions="us-east-1")
     await worker.drain(client)
-    await client.set_attributes("narrowed", AllowedRegions="local")
-    await worker.drain(client)
-    for name in ("mails", "made", "narrowed"):
+    for name in ("mails", "made", "older"):
         assert redrive_in((await client.attributes(name))["RedrivePolicy"])[0] == f"{name}-dead"
-        assert (await client.attributes(f"{name}-dead"))["AllowedRegions"] == "local"
-    await keep_in_regions(client, "q", {"AllowedRegions": "local"}, "dead")
+        assert (await client.attributes(f"{name}-dead"))["AllowedRegions"] == "us-east-1"
+    await keep_in_regions(client, "q", {"AllowedRegions": "us-east-1"}, "dead")
     assert await client.attributes("dead") == {}

@@ -275,7 +275,16 @@ async def test_each_batch_of_a_submission_may_wait(servers: list[GrpcManager], m
 async def test_a_worker_stays_at_a_busy_manager(servers: list[GrpcManager], refusals: int, wait_s: float) -> None:
     servers[0].refusals, servers[0].wait_s, never = refusals, wait_s, Mock()
     async with Client([one.address for one in servers]) as client:
-        link = Link(client.managers, {}, name="w", heartbeat_s=HEARTBEAT_S_DEFAULT, room=int, take=never, refused=never)
+        link = Link(
+            client.managers,
+            {},
+            name="w",
+            heartbeat_s=HEARTBEAT_S_DEFAULT,
+            room=int,
+            take=never,
+            refused=never,
+            notice=never,
+        )
         link.leases.finish(TaskLease("q", "receipt", never), pb.Report(done={}))
         link.stop()
         await link.run()
