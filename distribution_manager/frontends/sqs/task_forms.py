@@ -23,7 +23,6 @@ from distribution_manager.queues.results import RefusalReason
 CANCEL = "cancel:"
 STATUS = "Status."
 TEXT_MARK = "#"
-_is_message_id = re.compile(r"[0-9a-f-]{36}").fullmatch
 
 
 def split_texts(handles: list[str]) -> tuple[list[str], list[str]]:
@@ -61,7 +60,7 @@ async def statuses(call: Call, queue: QueueMetadata, names: list[str]) -> dict[s
 
 def _unknown(name: str) -> dict[str, str]:
     """The status has a reason if it was asked for by a name without a group."""
-    if " " in name or _is_message_id(name.removeprefix(STATUS)):
+    if " " in name or re.fullmatch(r"[0-9a-f-]{36}", name.removeprefix(STATUS)):
         return {"state": "unknown"}
     return {"state": "unknown", "reason": RefusalReason.UNKNOWN_MESSAGE.value}
 
