@@ -50,6 +50,11 @@ def asks_to_back_off(status: int, retry_after: str | None) -> bool:
     return status in (429, 503) and retry_after is not None
 
 
+def retry_headers(wait_s: float) -> dict[str, str]:
+    """Returns the headers that ask a client to wait. AWS's SDKs read only the second, which is in milliseconds."""
+    return {"Retry-After": str(math.ceil(wait_s)), "x-amz-retry-after": str(math.ceil(1000 * wait_s))}
+
+
 def proxied_cause(status: int, retry_after: str | None, *, closes: bool) -> Cause | None:
     """None: the answer is for the SDK. A manager that is itself the cause of a 503 closes the connection."""
     if asks_to_back_off(status, retry_after):

@@ -12,7 +12,7 @@ from collections import OrderedDict
 from collections.abc import Sequence
 from typing import Final
 
-from shadowq.client.retry_policy import RETRY_AFTER_S
+from shadowq.client.retry_policy import RETRY_AFTER_S, retry_headers
 from shadowq_tools.proxy.sqs import Answer, error
 
 ATTEMPTS_KEPT: Final = 50_000
@@ -41,7 +41,7 @@ class Refusals:
             return answer
         text = f"{overload[0].decode(errors='replace')} An earlier attempt may have been executed. Retry with backoff."
         weaker = error(headers, 503, "ServiceUnavailable", text)
-        return weaker._replace(fields=[*weaker.fields, ("Retry-After", str(RETRY_AFTER_S))])
+        return weaker._replace(fields=[*weaker.fields, *retry_headers(RETRY_AFTER_S).items()])
 
 
 def _retries(headers: dict[str, str]) -> int:

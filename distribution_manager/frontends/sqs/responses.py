@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import math
 import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
@@ -29,6 +28,7 @@ from distribution_manager.request_log import HUNG_UP, RequestLog, RequestRecord,
 from distribution_manager.usage.counts import Counts
 from distribution_manager.usage.meter import Meter
 from shadowq.admin.checkup import OVERLOADED
+from shadowq.client.retry_policy import RETRY_AFTER_S, retry_headers
 
 if TYPE_CHECKING:
     from distribution_manager.frontends.sqs.traced_calls import TracedCalls
@@ -191,7 +191,7 @@ def error_response(
         content_type = json_codec.CONTENT_TYPE
     if isinstance(error, OverloadedError) or refusal.kind is errors.REQUEST_THROTTLED:
         wait_s = error.wait_s if isinstance(error, ThrottledError) else 0.0
-        more["Retry-After"] = str(max(1, math.ceil(min(wait_s, RETRY_AFTER_S_MAX))))
+        more |= retry_headers(min(wait_s or RETRY_AFTER_S, RETRY_AFTER_S_MAX))
     return HttpResponse(payload, {"Content-Type": content_type, "x-amzn-RequestId": request_id, **more}, record.status)
 
 

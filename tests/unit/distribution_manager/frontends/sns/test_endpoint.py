@@ -218,6 +218,7 @@ async def test_a_publish_waits_as_a_send_and_its_refusal_is_retried(
     monkeypatch.setattr(endpoint.manager, "enqueue", refuse)
     assert await endpoint.call(BATCH) in ("sns RequestThrottled", "sns ServiceUnavailable")
     assert (endpoint.response.status, endpoint.response.headers["Retry-After"]) == (503, "1")
+    assert 0 < int(endpoint.response.headers["x-amz-retry-after"]) <= 1_000
     assert flows == [("ADMIN", "topic:t", SENDS)]
 
 
