@@ -133,7 +133,10 @@ class DrainQuery(TypedDict):
 
 
 class DrainState(TypedDict, total=False):
-    """The lists name queues. ``safe``: it may be stopped. After ``undo=1`` there are only ``name`` and ``marked``."""
+    """The lists name queues. ``safe``: it may be stopped. After ``undo=1`` there are only ``name`` and ``marked``.
+
+    ``earlier_drains``: the nodes and regions that were drained before, and count as stopped.
+    """
 
     name: Required[str]
     marked: Required[bool]
@@ -147,6 +150,7 @@ class DrainState(TypedDict, total=False):
     without_place: Sequence[str]
     copying: int
     unlisted: int
+    earlier_drains: Sequence[str]
     drained: bool
     safe: bool
     evacuated: bool

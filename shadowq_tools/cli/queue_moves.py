@@ -67,10 +67,11 @@ def _print_whether_safe(options: argparse.Namespace, progress: DrainState) -> in
         text = f"{name} is drained, and safe to stop: replicas that stay there as shadows: {progress['replicas']}"
         print_result(options, progress, text)
         return 0
-    queues = progress["without_quorum"]
+    queues, earlier = progress["without_quorum"], first_names(progress.get("earlier_drains", ()))
+    undo = earlier and f"what was drained before counts as stopped ({earlier}): end that with shadowq drain --undo; "
     return fail(
         f"{name} is drained, but not safe to stop: queues that would have no quorum without it: {len(queues)} "
-        f"({first_names(queues)}); start the nodes that are down; "
+        f"({first_names(queues)}); {undo}start the nodes that are down; "
         "a queue with ShadowFactor 1 needs a second shadow"
     )
 

@@ -33,7 +33,10 @@ class DrainApi(Handlers):
         name = call.query["name"]
         key = self._key(name)
         undo = call.query.get("undo") == "1"
-        drain = Drain(since_ms=time.time_ns() // 1_000_000, evacuate=call.request.path == routes.EVACUATE.path)
+        # A drain keeps its place among the others, and a new one comes last, whatever the clocks say.
+        begun = {other: drain.since_ms for other, drain in self._core.directory.drains.items()}
+        since_ms = begun.get(key, max(time.time_ns() // 1_000_000, 1 + max(begun.values(), default=0)))
+        drain = Drain(since_ms=since_ms, evacuate=call.request.path == routes.EVACUATE.path)
         mark = Put(key, encode_record(drain))
         if await self._driver.transact(Transaction([], [Remove(key) if undo else mark], [key])) is None:
             raise RefusalError(503, "etcd did not answer: try again")

@@ -1,7 +1,8 @@
 """The progress of a drain or an evacuation: what is still on the node or in the region, and whether it can be stopped.
 
 Model: a function of the records in etcd and of what nodes report of their replicas.
-Invariants: ``drained`` means that no primary and no owner is left. ``safe`` means that every queue also keeps a quorum.
+Invariants: ``drained`` means that no primary and no owner is left. ``safe`` means that every queue also keeps a quorum,
+even if everything that was drained earlier stops too. So all that is called safe can be stopped together.
 ``evacuated`` means that no replica is left either: every queue keeps its redundancy.
 A queue with an unreadable value in etcd counts as not moved and without a quorum.
 """
@@ -54,6 +55,8 @@ class DrainProgress(msgspec.Struct, frozen=True):
     """How many shards with a replica here are being copied to another node."""
     unlisted: int
     """How many queues have a replica here, but are not in etcd. So nothing moves them."""
+    earlier_drains: tuple[str, ...]
+    """The nodes and regions that were drained before. They count as stopped."""
 
     @property
     def drained(self) -> bool:
@@ -89,7 +92,13 @@ def drain_progress(
     unreadable = directory.unreadable_queues()
     primaries, owners, without_quorum, held = set(unreadable), set(unreadable), set(unreadable), 0
     holding, without_place, copying = set(unreadable), set[str](), 0
-    sites = list(sites)
+    sites, earlier = list(sites), _earlier_drains(directory, key)
+    stores = {site.node: site.incarnation for site in sites}
+    stopped = nodes | {
+        node
+        for node in directory.nodes
+        if {node_drain_key(node), region_drain_key(directory.region_of(node))} & earlier
+    }
     for shard, (record, _) in directory.shards.items():
         queue = directory.metadata(shard)
         if queue is None:
@@ -100,16 +109,15 @@ def drain_progress(
             owners.add(queue.name)
         if record.learner in nodes:
             holding.add(queue.name)
-        others = [replica.node for replica in record.replicas if replica.node not in nodes]
-        if len(others) < len(record.replicas):
+        if not nodes.isdisjoint(record.nodes):
             held += 1
             holding.add(queue.name)
             copying += record.learner != ""
             if not _has_place(directory, queue, record, sites):
                 without_place.add(queue.name)
-            if _is_unused(shard, record, replicas):
-                continue
-            well = sum(1 for node in others if replicas.get(node, {}).get(shard) == "")
+            voters = {one.node for one in record.replicas if stores.get(one.node, one.incarnation) == one.incarnation}
+            is_unused = _is_unused(shard, record, replicas)
+            well = sum(is_unused or replicas.get(node, {}).get(shard) == "" for node in voters - stopped)
             if well < quorum(len(record.replicas)):
                 without_quorum.add(queue.name)
     held_queues = {queue_id_of(shard) for node in nodes for shard in replicas.get(node, {})}
@@ -127,7 +135,14 @@ def drain_progress(
         tuple(sorted(without_place)),
         copying,
         sum(not directory.is_listed(queue_id) for queue_id in held_queues),
+        tuple(sorted(other.rpartition("/")[2] for other in earlier)),
     )
+
+
+def _earlier_drains(directory: Directory, key: str) -> set[str]:
+    """Returns the keys of the drains that began before this one, or of all if this one has not begun."""
+    order = sorted(directory.drains, key=lambda other: (directory.drains[other].since_ms, other))
+    return set(order[: order.index(key)] if key in order else order)
 
 
 def _has_place(directory: Directory, queue: QueueMetadata, record: ShardRecord, sites: list[Site]) -> bool:

@@ -56,7 +56,8 @@ function progressOf(drain) {
   if (drain.evacuating && drain.without_place.length) return ["bad", `No eligible node for ${queues(drain.without_place)}`];
   if (!drain.drained) return ["info", `${queues([...new Set([...drain.primaries, ...drain.owners])])} to move`];
   if (drain.evacuating) return ["info", `${number(drain.holding.length + drain.unlisted)} replicas to move`];
-  return drain.safe ? ["good", "Safe to stop"] : ["bad", `Stopping it would halt ${queues(drain.without_quorum)}`];
+  const others = drain.earlier_drains?.length ? ` and ${drain.earlier_drains.join(", ")}` : "";
+  return drain.safe ? ["good", "Safe to stop"] : ["bad", `Stopping it${others} would halt ${queues(drain.without_quorum)}`];
 }
 
 export function DrainButton({ cluster, name }) {

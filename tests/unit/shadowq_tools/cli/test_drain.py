@@ -45,6 +45,11 @@ def test_it_ends_when_two_looks_in_a_row_find_nothing(drain: Any, capsys: pytest
     assert printed.out == "r1 is drained, and safe to stop: replicas that stay there as shadows: 3\n"
 
 
+def test_it_names_an_earlier_drain_that_makes_it_unsafe(drain: Any, capsys: pytest.CaptureFixture[str]) -> None:
+    assert drain(DONE | {"safe": False, "without_quorum": ["q"], "earlier_drains": ["r2"]}) == FAILED
+    assert "counts as stopped (r2)" in capsys.readouterr().err
+
+
 def test_it_names_the_queues_that_do_not_move(drain: Any, capsys: pytest.CaptureFixture[str]) -> None:
     assert drain(BEGUN) == FAILED
     assert "r1 is not drained: no other node can take p, q" in capsys.readouterr().err

@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
+import pytest
+
 from distribution_manager.core.cluster.records import Drain, encode_record, node_drain_key, region_drain_key
-from distribution_manager.core.placement.drain_progress import DrainProgress, drain_key, drain_progress
+from distribution_manager.core.placement.drain_progress import DrainProgress, Replicas, drain_key, drain_progress
+from distribution_manager.core.placement.placement import Site
 from tests.cluster.cluster import SHARD
 from tests.cluster.promotion_world import PromotionWorld
 
@@ -57,6 +62,23 @@ def test_a_queue_that_was_never_used_needs_no_quorum() -> None:
     directory, key = world.managers["m3"].directory, region_drain_key("a")
     assert drain_progress(directory, "a", key, {node: {} for node in "abc"}, []).safe
     assert not drain_progress(directory, "a", key, {node: {} for node in "ab"}, []).safe
+
+
+@pytest.mark.parametrize("key_of", [node_drain_key, region_drain_key])
+@pytest.mark.parametrize("replicas", [HEALTHY, {node: {} for node in "abc"}], ids=["used", "unused"])
+def test_of_two_drains_only_the_first_is_safe_to_stop(key_of: Callable[[str], str], replicas: Replicas) -> None:
+    world = PromotionWorld()
+    for since_ms, name in enumerate("ba"):
+        world.put(key_of(name), encode_record(Drain(since_ms=since_ms)))
+    world.run(3_000)
+    first, second = (drain_progress(world.managers["m3"].directory, name, key_of(name), replicas, []) for name in "ba")
+    assert first.safe
+    assert (second.drained, second.safe, second.earlier_drains) == (True, False, ("b",))
+
+
+def test_a_new_store_that_has_no_vote_yet_is_no_part_of_the_quorum() -> None:
+    directory, sites = PromotionWorld().managers["m3"].directory, [Site("b", "b", "a new store")]
+    assert drain_progress(directory, "a", region_drain_key("a"), HEALTHY, sites).without_quorum == ("q",)
 
 
 def test_a_name_means_a_region_before_a_node() -> None:
