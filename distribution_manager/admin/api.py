@@ -36,6 +36,7 @@ from distribution_manager.admin.replica_inspector import INSPECT_SHARDS_MAX
 from distribution_manager.admin.route_dispatch import Call, Slowly, add_routes, handles
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.health.queue_availability import Judge
+from distribution_manager.core.placement.queue_preferences import forbidden
 from distribution_manager.core.queue_config.pause_attributes import pause_of
 from distribution_manager.core.queue_config.shard_layout import is_asynchronous
 from distribution_manager.core.queue_config.task_attributes import LIMITS
@@ -247,6 +248,7 @@ class AdminApi(Handlers):
         count = 1 + queue.shadow_factor
         shards = [self._shard(shard, count, replicas, judge) for shard in queue.shard_keys]
         first = shards[0]
+        holders = {node for one in shards for node in (one["primary"], *one["shadows"], *one["outside"]) if node}
         return {
             "name": queue.name,
             "id": queue.queue_id,
@@ -262,6 +264,7 @@ class AdminApi(Handlers):
             "missing_dead_letter_queue": self._missing_dead_letter_queue(queue),
             "missing_subscribers": self._missing_subscribers(queue),
             "denying_subscribers": self._denying_subscribers(queue),
+            "forbidden_nodes": forbidden(queue, sorted(holders), self._core.directory),
             "limits": {name: queue.attributes[name] for name in LIMITS if name in queue.attributes},
             "dead_letter_queue": dead_letter_queue(queue) or None,
             "pause": pause_of(queue.attributes, self._queues.unix_ms),
@@ -276,6 +279,7 @@ class AdminApi(Handlers):
         record = self._shard_record(shard)
         epoch, owner = self._core.directory.epoch_and_owner(shard)
         seen = replicas.get(shard, {})
+        erased = {node for node, item in seen.items() if not (item and item.last.seq) and node != record.learner}
         here = sum(item.node in self._core.env.links.nodes for item in record.replicas)
         return {
             "shard": shard,
@@ -286,7 +290,7 @@ class AdminApi(Handlers):
             "epoch": epoch,
             "version": record.version,
             "learner": record.learner,
-            "outside": list(record.outside),
+            "outside": [node for node in record.outside if node not in erased],
             "missing": max(0, count - here) if record.replicas else 0,
             "replicas": [_replica(item.node, seen) for item in record.replicas],
             "without_vote": [

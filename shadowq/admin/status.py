@@ -202,7 +202,10 @@ class ReplicaSetStatus(TypedDict):
 
 
 class ShardStatus(ReplicaSetStatus):
-    """``missing``: how many replicas it lacks. ``without_vote``: nodes whose new stores are resyncing."""
+    """``missing``: how many replicas it lacks. ``without_vote``: nodes whose new stores are resyncing.
+
+    ``outside``: the learner, and former replicas that may still have data.
+    """
 
     shard: str
     version: int
@@ -229,7 +232,10 @@ def pause_text(pause: PauseState) -> str:
 
 
 class QueueStatus(ReplicaSetStatus):
-    """Its primary, shadows, owner, epoch and replicas are those of its first shard."""
+    """Its primary, shadows, owner, epoch and replicas are those of its first shard.
+
+    ``forbidden_nodes``: those outside its AllowedRegions that may still have its messages or history.
+    """
 
     name: str
     id: str
@@ -240,6 +246,7 @@ class QueueStatus(ReplicaSetStatus):
     missing_dead_letter_queue: NotRequired[str | None]
     missing_subscribers: NotRequired[list[str]]
     denying_subscribers: NotRequired[list[str]]
+    forbidden_nodes: NotRequired[list[str]]
     limits: NotRequired[dict[str, str]]
     pause: NotRequired[PauseState | None]
 

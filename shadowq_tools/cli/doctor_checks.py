@@ -310,7 +310,7 @@ def _certificates(look: Look) -> Iterator[Finding]:
                 remedy = "Replace the file: the process reloads it without dropping connections."
                 yield Finding("certificate", name, f"{file} {verb} at {utc_text(int(end_s) * 1000)}", remedy)
         if process["files_refused"]:
-            problem = "a changed secret, certificate, keys or roles file is not valid, and the previous one is in use"
+            problem = "a changed secret, certificate, keys or roles file is not valid, so nothing new in it is in use"
             yield Finding("file", name, problem, "Its log says which file, and why. Correct that file.")
 
 
@@ -375,6 +375,18 @@ def _replicas(look: Look) -> Iterator[Finding]:
         yield Finding("quarantined", node, f"has quarantined its replica of {_queues(queues)}", remedy)
     for node, queues in behind.items():
         yield Finding("behind", node, f"is behind in {_queues(queues)}", BEHIND_REMEDY)
+
+
+def _forbidden_regions(look: Look) -> Iterator[Finding]:
+    held = defaultdict(list)
+    for queue in look.status["queues"]:
+        for node in queue.get("forbidden_nodes", ()):
+            held[node].append(queue["name"])
+    for node, queues in held.items():
+        remedy = (
+            "The data moves, and is erased here, once this node and one in each allowed region are up and have room."
+        )
+        yield Finding("allowed-regions", node, f"may hold data of {_queues(queues)} outside AllowedRegions", remedy)
 
 
 def _late_nodes(look: Look) -> Iterator[Finding]:
@@ -478,6 +490,7 @@ CHECKS: Final[tuple[Callable[[Look], Iterator[Finding]], ...]] = (
     *(
         _storage,
         _replicas,
+        _forbidden_regions,
         _decisions,
         _etcd,
         _full_etcd,

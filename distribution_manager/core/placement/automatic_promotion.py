@@ -3,7 +3,8 @@
 Model: the owner's manager checks its shards, a few per tick. The first of these reasons that applies begins a move
 (primary_moves.py):
 
-1. drain: an operator drains the primary's node, its region, or this manager's region;
+1. drain: an operator drains the primary's node, its region, or this manager's region, or AllowedRegions
+   excludes the primary's region;
 2. cut link: more of the clients are behind a cut link than in this region, and another replica's region reaches them;
 3. failback: the region that the queue prefers has been well for long enough;
 4. load: a signal is pressing (load_signals.py), and another replica would be better by a margin;
@@ -12,8 +13,8 @@ Model: the owner's manager checks its shards, a few per tick. The first of these
 A saturated owner also gives shards away for load. It chooses them together, in owner_relief.py.
 Only the first two move a shard again within the cool-down. A failed primary is replaced at once (``replace_primary``).
 Invariants: a replica that lags, whose node is unfit, or whose region has no manager that is well does not become
-primary. Every move for load or clients improves something by a margin, so a load that swings around its threshold
-moves a shard only once.
+primary, except that leaving a forbidden region needs no manager. Every move for load or clients improves something by
+a margin, so a load that swings around its threshold moves a shard only once.
 """
 
 from __future__ import annotations
@@ -46,6 +47,7 @@ from distribution_manager.core.placement.primary_moves import ShardMoves
 from distribution_manager.core.placement.queue_forecasts import QueueForecasts, message_rate
 from distribution_manager.core.placement.queue_preferences import (
     for_shard,
+    forbidden,
     preferences_of,
     thresholds_of,
     wants_failback,
@@ -240,7 +242,10 @@ class Promoter:
         site, watched = placement.sites[0], self._watched.get(leader.shard)
         through_seq = watched.earlier_seq if watched is not None and watched.leader is leader else None
         has_manager = site.region == self._env.region or bool(self._handoffs.well_managers_in(site.region))
-        return not site.unfit and has_manager and leader.is_current_voter(site.node, through_seq)
+        queue = self._env.directory.metadata(leader.shard)
+        barred = [] if queue is None else forbidden(queue, leader.record.nodes, self._env.directory)
+        may_serve = site.node not in barred and (has_manager or leader.record.primary in barred)
+        return not site.unfit and may_serve and leader.is_current_voter(site.node, through_seq)
 
     def _has_clients(self, leader: Leader) -> bool:
         """Whether there is enough traffic to tell where the clients are."""
@@ -249,12 +254,14 @@ class Promoter:
     # --- drains ----------------------------------------------------------------------------------------------------
 
     def _leave_drained(self, leader: Leader, metadata: QueueMetadata) -> PrimaryMove | None:
-        """Away from a drained node or region."""
+        """Away from a drained node or region, or from a region that the queue does not allow."""
         directory, shard, primary = self._env.directory, leader.shard, leader.record.primary
-        if directory.is_draining(primary):
+        is_forbidden = forbidden(metadata, [primary], directory)
+        if is_forbidden or directory.is_draining(primary):
             _, options = self._compare(leader, metadata)
             if options:
-                return PrimaryMove(shard, options[0].sites[0].node, change_reasons.DRAIN, f"{primary} is being drained")
+                why = f"{primary} is outside AllowedRegions" if is_forbidden else f"{primary} is being drained"
+                return PrimaryMove(shard, options[0].sites[0].node, change_reasons.DRAIN, why)
         if directory.region_draining(self._env.region) and self._handoffs.managers_in(None):
             return PrimaryMove(shard, primary, change_reasons.DRAIN, f"{self._env.region} is being drained")
         return None

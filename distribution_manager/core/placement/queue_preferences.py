@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from msgspec.structs import replace
 
 from distribution_manager.core.cluster.records import QueueMetadata, number_of
+from distribution_manager.core.metadata.etcd_cache import Directory
 from distribution_manager.core.placement.load_signals import Thresholds
 from distribution_manager.core.placement.placement import Preferences
 from distribution_manager.core.queue_config.queue_attributes import (
@@ -38,6 +41,14 @@ def preferences_of(metadata: QueueMetadata) -> Preferences:
         metadata.attributes.get(PREFERRED_PRIMARY_REGION, ""),
         is_asynchronous(metadata),
     )
+
+
+def forbidden(metadata: QueueMetadata, nodes: Iterable[str], directory: Directory) -> list[str]:
+    """Returns those of the nodes that are known to be outside the queue's AllowedRegions."""
+    if ALLOWED_REGIONS not in metadata.attributes:
+        return []
+    allows = preferences_of(metadata).allows
+    return [node for node in nodes if (region := directory.region_of(node)) and not allows(region)]
 
 
 def wants_failback(metadata: QueueMetadata) -> bool:

@@ -1,4 +1,4 @@
-"""Repair: gives each shard of this manager the right number of replicas, on nodes in reach that are not evacuated.
+"""Repair: gives each shard of this manager the right number of replicas, on nodes that are in reach and may hold them.
 
 Model: every tick checks a few shards and wakes the owners of those whose replica set is wrong. An owner reports when
 its shard's record may change (events.RecordIdle). It then gets the next step from repair_plan.py.
@@ -8,14 +8,14 @@ Invariant: a manager has at most LEARNERS_MAX learners that began less than LEAR
 
 from __future__ import annotations
 
-from distribution_manager.core.cluster.records import ShardRecord
+from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import ReplicasMissing
 from distribution_manager.core.failover.evidence import is_sick
 from distribution_manager.core.limits import LEARNER_SLOT_MS, LEARNER_TIMEOUT_MS, LEARNERS_MAX
 from distribution_manager.core.ownership import Ownership
 from distribution_manager.core.placement.placement import Site
-from distribution_manager.core.placement.queue_preferences import for_shard, preferences_of
+from distribution_manager.core.placement.queue_preferences import for_shard, forbidden, preferences_of
 from distribution_manager.core.placement.repair_plan import Situation, next_step
 from distribution_manager.core.placement.topology import Topology
 from distribution_manager.core.shard.leader import Leader
@@ -125,14 +125,13 @@ class Repair:
         if metadata is None:
             return False
         wrong_size = len(record.replicas) != 1 + metadata.shadow_factor
-        return wrong_size or bool(self._gone(record)) or bool(self._evacuated(record))
+        return wrong_size or bool(self._gone(record)) or bool(self._evacuated(metadata, record.nodes))
 
-    def _evacuated(self, record: ShardRecord) -> frozenset[str]:
-        """The shard's replicas that an operator wants elsewhere."""
+    def _evacuated(self, queue: QueueMetadata, nodes: list[str]) -> frozenset[str]:
+        """Those of the nodes that the queue has to leave, for an operator or for its AllowedRegions."""
         directory = self._env.directory
-        if not directory.drains:
-            return frozenset()
-        return frozenset(replica.node for replica in record.replicas if directory.is_evacuated(replica.node))
+        evacuated = filter(directory.is_evacuated, nodes) if directory.drains else ()
+        return frozenset((*evacuated, *forbidden(queue, nodes, directory)))
 
     def missing(self, shard: ShardKey, record: ShardRecord) -> int:
         """How many replicas in reach the shard lacks."""
@@ -157,13 +156,13 @@ class Repair:
         if metadata is None or not (record.learner or self.is_wrong(shard, record)):
             self._reported.pop(shard, None)
             return None
-        evacuated = self._evacuated(record)
+        evacuated = self._evacuated(metadata, record.nodes)
         count = 1 + metadata.shadow_factor
         if record.primary in evacuated:
             count = max(count, 2)  # there must be another replica that can become primary
         barred = self.barred(shard)
         gone = self._gone(record)
-        if record.learner and (barred == record.learner or self._env.directory.is_evacuated(record.learner)):
+        if record.learner and (barred == record.learner or self._evacuated(metadata, [record.learner])):
             gone |= {record.learner}
         sites = [site for site in self._sites_now() if site.node != barred]
         membership = leader.membership

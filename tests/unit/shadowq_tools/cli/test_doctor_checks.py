@@ -71,6 +71,11 @@ def test_nothing_is_wrong(look: Look) -> None:
     assert found(look) == []
 
 
+def test_data_outside_the_allowed_regions(look: Look) -> None:
+    look.status["queues"][0]["forbidden_nodes"] = ["n-a"]
+    assert found(look) == [("allowed-regions", "n-a")]
+
+
 @pytest.mark.parametrize("report", [{"behind": True}, {"lag": 5_000}], ids=["current", "release 0.3"])
 def test_a_replica_that_stays_behind(look: Look, report: dict[str, int]) -> None:
     look.status["queues"][0]["shards"][0]["replicas"][1] |= report

@@ -131,6 +131,20 @@ def test_only_allowed_regions_count_as_places() -> None:
     assert (world.members, world.progress(key).without_place) == ("abc", ("q",))
 
 
+@pytest.mark.parametrize(("factor", "allowed"), [(2, "bcd"), (2, "abd"), (2, "cd"), (2, "b"), (0, "d"), (1, "cd")])
+def test_replicas_and_their_logs_leave_the_regions_that_are_no_longer_allowed(factor: int, allowed: str) -> None:
+    world = Evacuation(factor=factor)
+    attributes = {"AllowedRegions": ",".join(allowed)}
+    wanted = msgspec.structs.replace(world.queue, attributes=attributes, shadow_factor=len(allowed) - 1, version=9)
+    world.put(meta_key(QUEUE_ID), encode_record(wanted))
+    world.run(15_000)
+    world.tell("after")
+    world.run(500)
+    logs = {name: node.core.replicas[SHARD].log for name, node in world.nodes.items() if SHARD in node.core.replicas}
+    assert world.members == "".join(sorted(name for name, log in logs.items() if log.last.seq)) == allowed
+    assert world.complete_min == min(1 + factor, len(allowed))
+
+
 @pytest.mark.medium
 def test_a_queue_without_shadows_moves_too() -> None:
     world, key = Evacuation(factor=0), node_drain_key("a")
