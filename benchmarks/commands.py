@@ -33,7 +33,7 @@ OUTAGES = {
 COMMANDS = (
     *("doctor", "status", "why q0", "restored", "recover", "top --once", "latency", "explain q0", "shards q0"),
     *("log q0", "log --errors", "messages list q0", "messages send q0 x", "usage", "upgrade", "keys list"),
-    *("keys create somebody", "promote q0 --to a"),
+    *("keys create somebody --full-access", "promote q0 --to a"),
 )
 NOTICED_S = 6.0
 

@@ -21,7 +21,6 @@ from distribution_manager.access.key_cache import KeyRing
 from distribution_manager.access.key_sources import make_key_ring, open_keys_file, read_cipher
 from distribution_manager.access.oidc_issuers import Issuers
 from distribution_manager.access.principals import Principal
-from distribution_manager.access.roles import read_roles_file
 from distribution_manager.access.temporary_credentials import RoleSessions
 from distribution_manager.admin.access_keys import AccessKeysApi
 from distribution_manager.admin.api import AdminApi
@@ -363,7 +362,7 @@ class Manager:
         if (path := self.config.roles_file) is None:
             return None
         sessions = RoleSessions(secret, Issuers(self._tasks), partial(make_key_ring, self.config))
-        self.files.add("roles-file", lambda: sessions.use(read_roles_file(path)), path)
+        self.files.add("roles-file", partial(sessions.load, path), path)
         self.metrics.registry.register(sessions.issuers)
         self._tasks.start(sessions.issuers.keep_fresh())
         return WebIdentity(sessions, self.config.account_id)

@@ -54,7 +54,10 @@ class LocalIssuer:
         issuer |= {"jwks": self.jwks()} if inline else {}
         issuer |= {"ca_file": str(self._tls / "ca.pem")} if self._tls else {}
         role = {"name": "billing", "issuers": [self.url], "subjects": ["system:serviceaccount:shop:*"]}
-        return {"issuers": [issuer], "roles": [role | {"grants": [{"queues": ["invoices*"]}]} | changes]}
+        return {
+            "issuers": [issuer],
+            "roles": [role | {"grants": [{"actions": ["*"], "queues": ["invoices*"]}]} | changes],
+        }
 
     def __enter__(self) -> LocalIssuer:
         issuer = self

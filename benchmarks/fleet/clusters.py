@@ -129,7 +129,15 @@ class ShadowQ:
                 await _each(names, partial(create, client))
 
         signer = self.credentials.signer
-        key = routes.CREATE_KEY({}, {"access_key_id": signer.key, "secret": signer.secret, "user": "bench"})
+        key = routes.CREATE_KEY(
+            {},
+            {
+                "access_key_id": signer.key,
+                "secret": signer.secret,
+                "user": "bench",
+                "grants": [{"actions": ["*"], "queues": ["*"]}],
+            },
+        )
         self._admins[REGIONS[0]].call(key)
         _in_regions(queues, create_in)
 

@@ -26,7 +26,12 @@ class Credentials:
         self.client_tls = client_tls(str(self.ca))
         self.signer = Address((), key="AKIABENCHMARK0000000", secret=secrets.token_hex(20))
         self.access_keys = folder / "keys.json"
-        record = {"access_key_id": self.signer.key, "secret": self.signer.secret, "user": "bench"}
+        record = {
+            "access_key_id": self.signer.key,
+            "secret": self.signer.secret,
+            "user": "bench",
+            "grants": [{"actions": ["*"], "queues": ["*"]}],
+        }
         self.access_keys.touch(0o600)
         self.access_keys.write_text(json.dumps([record]), encoding="ascii")
 

@@ -36,6 +36,8 @@ RATE_MAX = 10**9
 BYTE_RATE_MAX = 10**15
 
 _QUEUE_PATTERN = re.compile(r"[\w.*?-]+", re.ASCII)
+_OMITTED = AccessKeyRecord("", "").grants
+"""The defaults that older records in etcd rely on. A value that was given is never the same object."""
 _log = logging.getLogger(__name__)
 
 
@@ -61,6 +63,16 @@ def check_record(record: AccessKeyRecord) -> None:
         raise InvalidKeyError("bytes per second: must not be negative")
     for grant in record.grants:
         check_grant(grant)
+
+
+def check_explicit(grants: tuple[Grant, ...]) -> None:
+    """Refuses new grants that would allow everything by leaving something out. Raises InvalidKeyError."""
+    (omitted,) = _OMITTED
+    if grants is _OMITTED or any(g.actions is omitted.actions or g.queues is omitted.queues for g in nonempty(grants)):
+        raise InvalidKeyError(
+            "grants: must be given, each with actions, and with queues or topics. "
+            'Full access is "grants": [{"actions": ["*"], "queues": ["*"]}]'
+        )
 
 
 def is_queue_pattern(text: str) -> bool:
@@ -217,6 +229,7 @@ def read_keys_file(path: Path) -> Mapping[str, AccessKeyRecord]:
     for record in records:
         try:
             check_record(replace(record, grants=nonempty(record.grants)))
+            check_explicit(record.grants)
         except InvalidKeyError as error:
             raise InvalidKeyError(f"{path}: {record.access_key_id[:128]!r}: {error}") from None
         if record.access_key_id in keys:

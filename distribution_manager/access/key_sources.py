@@ -6,12 +6,13 @@ import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
-from distribution_manager.access.key_cache import KeyRing, read_keys_file
+from distribution_manager.access.key_cache import InvalidKeyError, KeyRing, read_keys_file
 from distribution_manager.access.secret_encryption import SecretCipher, SecretCipherError
 from distribution_manager.config import ManagerConfig
 from distribution_manager.core.cluster.records import AccessKeyRecord
 from shadowq.net.watched_files import WatchedFiles
 from shadowq.protocol.errors import ConfigError
+from shadowq.text.text_files import intact_records
 
 
 class KeysFile:
@@ -27,8 +28,12 @@ class KeysFile:
         return self._keys.get(access_key_id)
 
     def _load(self) -> None:
-        """Raises InvalidKeyError."""
-        self._keys = read_keys_file(self._path)
+        """Raises InvalidKeyError. An invalid file adds nothing, and revokes each key that is not in it unchanged."""
+        try:
+            self._keys = read_keys_file(self._path)
+        except InvalidKeyError:
+            self._keys = {key.access_key_id: key for key in intact_records(self._path, self._keys.values())}
+            raise
 
 
 def open_keys_file(config: ManagerConfig, files: WatchedFiles) -> KeysFile | None:

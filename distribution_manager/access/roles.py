@@ -1,7 +1,7 @@
 """The roles file: which OpenID Connect issuers are trusted, and which of their subjects get which grants.
 
 Invariants: nothing is trusted by default. An issuer names its audience; a role its issuers, subjects and grants.
-Removing an entry from a list leaves the file valid: a refused file would keep the former rights in force.
+Removing an entry from a list leaves the file valid.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from pathlib import Path
 
 import msgspec
 
-from distribution_manager.access.key_cache import USER, check_grant, is_queue_pattern, nonempty
+from distribution_manager.access.key_cache import USER, check_explicit, check_grant, is_queue_pattern, nonempty
 from distribution_manager.access.oidc_issuers import Issuer, check_fetchable, public_keys
 from distribution_manager.core.cluster.records import Grant
 from shadowq.text.quoting import excerpt
@@ -102,6 +102,7 @@ def _check_role(role: Role) -> None:
         raise ValueError("bytes_per_second: must not be negative")
     if role.requests_per_second < 0 or role.connections_max < 0:
         raise ValueError("requests_per_second, connections_max: must not be negative")
+    check_explicit(role.grants)
     for grant in nonempty(role.grants):
         check_grant(grant)
         if not all(map(is_queue_pattern, grant.queues)):

@@ -13,6 +13,7 @@ import hmac
 import secrets
 from collections.abc import Callable
 from functools import lru_cache, partial
+from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
@@ -24,11 +25,12 @@ from distribution_manager.access.key_cache import AccessKey, KeyRing
 from distribution_manager.access.oidc_issuers import Identity, Issuers
 from distribution_manager.access.principals import Principal
 from distribution_manager.access.rate_limits import ClientConnection
-from distribution_manager.access.roles import SESSION_S_MAX, Role, Roles
+from distribution_manager.access.roles import SESSION_S_MAX, Role, Roles, read_roles_file
 from distribution_manager.access.signing_keys import SigningKeys
 from distribution_manager.core.cluster.records import AccessKeyRecord
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.text.quoting import excerpt
+from shadowq.text.text_files import intact_records
 
 SESSIONS_KEPT = 1_024
 """Each takes about 2 KiB, and below 64 KiB with all its signing keys. Others are read from their tokens again."""
@@ -69,6 +71,7 @@ class RoleSessions:
     def __init__(self, secret: ClusterSecret, issuers: Issuers, make_ring: MakeRing) -> None:
         self.issuers = issuers
         self._secret = secret
+        self._in_use = Roles()
         self._roles: dict[str, tuple[Role, Callable[[str], object]]] = {}
         """By name: the role, and what matches its subjects."""
         self._records: dict[str, AccessKeyRecord] = {}
@@ -76,7 +79,19 @@ class RoleSessions:
         """Has the grants and counts of each role. Its keys have no secrets, and check no signature."""
         self._opened = lru_cache(SESSIONS_KEPT)(self._open)
 
+    def load(self, path: Path) -> None:
+        """Raises OSError, ValueError. An invalid file adds nothing, and revokes whatever is not in it unchanged."""
+        try:
+            self.use(read_roles_file(path))
+        except ValueError:
+            former = self._in_use
+            left = Roles(tuple(intact_records(path, former.issuers)), tuple(intact_records(path, former.roles)))
+            if left != former:
+                self.use(left)
+            raise
+
     def use(self, roles: Roles) -> None:
+        self._in_use = roles
         self.issuers.trust(roles.issuers)
         self._roles = {role.name: (role, any_matcher(role.subjects)) for role in roles.roles}
         self._records.clear()

@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from distribution_manager.access.key_cache import InvalidKeyError, check_record
+from distribution_manager.access.key_cache import InvalidKeyError, check_explicit, check_record
 from distribution_manager.access.secret_encryption import SecretCipher, SecretCipherError
 from distribution_manager.admin.route_dispatch import Call, RefusalError, handles
 from distribution_manager.core.cluster.records import AccessKeyRecord, Grant, access_key_key, encode_record
@@ -29,6 +29,7 @@ from shadowq.now import utc_text
 from shadowq.protocol import versions
 from shadowq.protocol.answers import decode_json
 from shadowq.protocol.errors import ProtocolError
+from shadowq.text.text_files import TextFileError, convert
 
 KEY_BYTES_MAX: Final = 64 * 1024
 """Of a new key's record. Every manager holds all of them."""
@@ -59,14 +60,15 @@ class AccessKeysApi:
             "unreadable": [item.reason for key, item in unreadable if key.startswith(access_key_key(""))],
         }
 
-    @handles(routes.CREATE_KEY, {ProtocolError: (400, "{}"), InvalidKeyError: (400, "{}")})
+    @handles(routes.CREATE_KEY, dict.fromkeys((ProtocolError, TextFileError, InvalidKeyError), (400, "{}")))
     async def _create(self, call: Call[Empty]) -> CreatedKey:
         if self.file is not None:
             raise RefusalError(409, f"the managers take access keys from a file: add the key to {self.file}")
         if len(call.body) > KEY_BYTES_MAX:
             raise RefusalError(400, f"an access key has at most {KEY_BYTES_MAX} bytes with its grants: use wildcards")
-        record = decode_json(call.body, AccessKeyRecord)
+        record = convert(decode_json(call.body, object), AccessKeyRecord, "the key")
         check_record(record)
+        check_explicit(record.grants)
         if self.driver.cluster.version < versions.TOPICS and any(one.topics is not None for one in record.grants):
             raise RefusalError(409, "grants cannot name topics yet: run shadowq upgrade --finish first")
         name, secret = record.access_key_id, record.secret

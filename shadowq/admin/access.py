@@ -24,14 +24,14 @@ class KeyFields(TypedDict, total=False):
     access_key_id: Required[str]
     user: Required[str]
     account: str
-    grants: list[GrantRow]
+    grants: Required[list[GrantRow]]
     requests_per_second: int
     bytes_per_second: int
     connections_max: int
 
 
 class NewKey(KeyFields):
-    """The caller chooses id and secret, which makes the request idempotent. Without ``grants``, all is allowed."""
+    """The caller chooses id and secret, which makes the request idempotent."""
 
     secret: str
     created_ms: NotRequired[int]

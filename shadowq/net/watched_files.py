@@ -4,7 +4,7 @@ Model: each setting that names files has a function that loads them. It is calle
 files has changed. SIGHUP loads all files again.
 Invariant: broken, half-written or missing files change nothing. What was loaded before stays in use, and the files are
 tried again until they are valid. An empty file may be valid, but is loaded only when two polls in a row have seen it:
-a file that is rewritten in place is empty for a moment.
+a file that is rewritten in place is empty for a moment. Only files of rights differ: a broken one still revokes.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from shadowq.protocol.errors import ConfigError
 POLL_SECONDS = 2.0
 
 Load = Callable[[], None]
-"""Raises OSError or ValueError if the files are not valid. Then it must not have changed anything."""
+"""Raises OSError or ValueError if the files are not valid. Then it must not have taken anything from them into use."""
 
 log = logging.getLogger(__name__)
 
@@ -92,14 +92,14 @@ class WatchedFiles(Collector):
         except (OSError, ValueError) as error:
             refusal = watched.problem(error)
             if refusal != watched.refusal:
-                log.error("%s: reload failed, keeping the previous contents: %s", watched.setting, refusal)
+                log.error("%s: reload failed, using nothing new from it: %s", watched.setting, refusal)
             watched.refusal = refusal
         else:
             watched.refusal = ""
             log.info("%s: reloaded from %s", watched.setting, " ".join(map(str, watched.files)))
 
     def collect(self) -> Iterator[Metric]:
-        text = "Settings whose files failed to reload; the previous contents stay in use"
+        text = "Settings whose files failed to reload; nothing new in them is in use"
         yield GaugeMetricFamily("shadowq_files_refused", text, sum(bool(watched.refusal) for watched in self._all))
 
 

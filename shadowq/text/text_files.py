@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import difflib
+import itertools
 import json
 import re
 import tomllib
@@ -31,6 +32,8 @@ _PEM_BEGIN: Final = b"-----BEGIN"
 _MARKS: Final = re.compile(f"^{BYTE_ORDER_MARK}+", re.MULTILINE)
 """Files that were joined have one at the start of each part."""
 _COMMENT_LINES: Final = re.compile(rb"^(?:\xef\xbb\xbf)?[ \t]*(?:#|//)[^\r\n]*", re.MULTILINE)
+_JSON_COMMENTS: Final = re.compile(r'("(?:[^"\\\n]|\\.)*")|(?:#|//).*|/\*(?s:.*?)(?:\*/|\Z)')
+"""The group is a string, in which nothing begins a comment."""
 _LOOK_ALIKES: Final = re.compile("[\u00a0\u200b\u2013\u2018\u2019\u201c-\u201e\u202f\ufeff]")
 """What word processors and web pages make of spaces, hyphens and quotes."""
 
@@ -152,6 +155,23 @@ def read_json(path: Path, kind: type[T], *, if_blank: T | None = None) -> T:
     if if_blank is not None and not text.strip():
         return if_blank
     return convert(parse_json(text, path), kind, path)
+
+
+def intact_records(path: Path, former: Collection[T]) -> list[T]:
+    """Returns those of the ``former`` records that an invalid JSON file still has, unchanged and outside comments.
+
+    A file that cannot be opened says nothing about them, so all are returned.
+    """
+    try:
+        text = read_key_bytes(path).decode(errors="replace") if former else ""
+    except (OSError, TextFileError):
+        return list(former)
+    text, found, kinds = _JSON_COMMENTS.sub(r"\1", text), set[bytes](), set(map(type, former))
+    for start, kind in itertools.product(re.finditer(r'\{\s*"', text), kinds):
+        with contextlib.suppress(ValueError, RecursionError):
+            value, _ = json.JSONDecoder().raw_decode(text, start.start())
+            found.add(msgspec.json.encode(convert(value, kind, path)))
+    return [record for record in former if msgspec.json.encode(record) in found]
 
 
 def convert(value: object, kind: type[T], source: object) -> T:

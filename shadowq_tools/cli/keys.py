@@ -37,7 +37,7 @@ def add_commands(commands: Any) -> None:
         action="append",
         type=_grant,
         metavar="ACTIONS:QUEUES",
-        help="e.g. 'SendMessage,GetQueue*:orders-*'; may be repeated (default: everything, '*:*'; '' for nothing)",
+        help="e.g. 'SendMessage,GetQueue*:orders-*'; may be repeated ('' for nothing)",
     )
     create.add_argument(
         "--topics",
@@ -46,6 +46,7 @@ def add_commands(commands: Any) -> None:
         metavar="ACTIONS:TOPICS",
         help="e.g. 'Publish:orders-*'; may be repeated ('' for none). The key then has only the queues of --allow",
     )
+    create.add_argument("--full-access", action="store_true", help="allow every action on every queue and topic")
     create.add_argument("--account", default="", metavar="X", help="12-digit account id (default: the managers' own)")
     create.add_argument(
         "--requests-per-second",
@@ -109,6 +110,9 @@ def _topic_grant(text: str) -> GrantRow | None:
 
 
 def run_create(options: argparse.Namespace) -> int:
+    if options.full_access == bool(options.allow or options.topics):
+        raise ConfigError("say what the key may do: either --allow and --topics, or --full-access")
+    allowed = [_grant("*:*")] if options.full_access else options.allow or []
     access_key_id = ID_PREFIX + "".join(
         secrets.choice(string.ascii_uppercase + string.digits) for _ in range(ID_CHARACTERS)
     )
@@ -118,20 +122,19 @@ def run_create(options: argparse.Namespace) -> int:
         "user": options.user,
         "secret": secret,
         "account": options.account,
+        "grants": [grant for grant in allowed if grant is not None],
         "requests_per_second": options.requests_per_second,
         "bytes_per_second": options.bytes_per_second,
         "connections_max": options.connections_max,
         "created_ms": time.time_ns() // 1_000_000,
     }
-    if options.allow is not None:
-        key["grants"] = [grant for grant in options.allow if grant is not None]
     in_etcd = keys_in_etcd(options)
     if options.topics is not None:
         if in_etcd is not None:
             raise ConfigError(
                 "--topics needs a manager, which knows the cluster's version: omit the deprecated options"
             )
-        for grant in key.setdefault("grants", []):
+        for grant in key["grants"]:
             if "*" in grant["actions"] and "*" in grant["queues"]:  # It would cover all topics.
                 grant["topics"] = []
         key["grants"] += filter(None, options.topics)
@@ -143,8 +146,6 @@ def run_create(options: argparse.Namespace) -> int:
     # with --json in the names of AWS's credential_process, so that an SDK could read it
     value = {"Version": 1, "AccessKeyId": access_key_id, "SecretAccessKey": secret}
     print_result(options, value, f"aws_access_key_id = {access_key_id}\naws_secret_access_key = {secret}")
-    if "grants" not in key:
-        notify("this key allows every SQS action and SNS action in its account: --allow and --topics restrict a key")
     notify("this is the only time that the secret is shown")
     return 0
 

@@ -26,7 +26,12 @@ from tests.waiting import wait_for
 ROOT = Path(__file__).parents[2]
 WAIT_S = 90
 KEYS = [
-    {"access_key_id": "ALL", "user": "all", "secret": "all/secret+0123456789"},
+    {
+        "access_key_id": "ALL",
+        "user": "all",
+        "secret": "all/secret+0123456789",
+        "grants": [{"actions": ["*"], "queues": ["*"]}],
+    },
     {
         "access_key_id": "SENDER",
         "user": "sender",

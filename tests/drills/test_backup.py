@@ -191,7 +191,7 @@ def test_everything_that_was_acknowledged_before_the_backup_is_there_once(
     names = [f"{number}-{kind}" for number, kind in zip(range(queues - 3), itertools.cycle(KINDS))]
     with LocalCluster(tmp_path / "lost", regions=["a", "b", "c"], port=0) as lost:
         wait_for(lost.is_upgraded, 60)
-        shadowq("keys", "create", "shop", "--data", lost.data_dir)
+        shadowq("keys", "create", "shop", "--full-access", "--data", lost.data_dir)
         shadowq("operators", "add", "ann", "--data", lost.data_dir)
         needed, deleted = asyncio.run(back_up(lost, place, names, count))
         held = [copy.messages for copy in place.repository.manifest(2).shards.values()]

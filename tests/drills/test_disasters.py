@@ -283,7 +283,7 @@ def test_the_lost_regions_return_before_the_recovery(site: Site, kept: str) -> N
     choose, drop = PAGE["Two etcd clusters"]
     (replace,) = PAGE["Some members are left"]
     shop, (frankfurt, paris, london) = Shop(site), site.machines[:3]
-    site.run("shadowq keys create leaked --json > leaked.json")
+    site.run("shadowq keys create leaked --full-access --json > leaked.json")
     leaked = json.loads((site.desk / "leaked.json").read_text())["AccessKeyId"]
     for machine in (frankfurt, paris, london):  # or a slow member could send a manager to the other side
         site.run(f"""setting {machine.address} manager.toml 'etcd = "{machine.address}:2379"'""")
@@ -387,7 +387,7 @@ def test_etcd_is_lost(site: Site, sources: str) -> None:
         shop.ledgers.append(Ledger(f"orders-{source}"))
         create(shop.sqs, f"orders-{source}")
         unused = create(shop.sqs, f"orders-{source}-unused")
-        site.run("shadowq keys create late --json > late.json")
+        site.run("shadowq keys create late --full-access --json > late.json")
         shop.work()
         for machine in site.machines[:3]:
             machine.lose_etcd()

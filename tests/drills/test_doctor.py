@@ -414,7 +414,8 @@ def test_a_wrong_secret_and_a_key_at_its_limit(
     tmp_path: Path, diagnose: Diagnose, capsys: pytest.CaptureFixture[str]
 ) -> None:
     key, secret, keys = "SQKA" + "A" * 16, "s" * 40, tmp_path / "keys.json"
-    keys.write_text(json.dumps([{"access_key_id": key, "user": "shop", "secret": secret, "requests_per_second": 1}]))
+    rights = {"grants": [{"actions": ["*"], "queues": ["*"]}], "requests_per_second": 1}
+    keys.write_text(json.dumps([{"access_key_id": key, "user": "shop", "secret": secret, **rights}]))
     commands = Commands(["--require-auth", "--keys-file", str(keys)])
     with LocalCluster(tmp_path / "data", regions=REGIONS, port=0, commands=commands) as cluster:
         for used in (secret, "the former secret"):

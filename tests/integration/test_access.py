@@ -72,7 +72,6 @@ def create_key(cluster: LocalCluster, *arguments: str | Path) -> Pair:
     done = keys(cluster, "create", *arguments)
     assert done.returncode == 0, done.stderr
     assert "UNENCRYPTED" not in done.stderr
-    assert ("allows every SQS action" in done.stderr) == (not any(str(one).startswith("--allow") for one in arguments))
     match = re.fullmatch(r"aws_access_key_id = (\w+)\naws_secret_access_key = (\S+)\n", done.stdout)
     assert match
     return match[1], match[2]
@@ -80,7 +79,7 @@ def create_key(cluster: LocalCluster, *arguments: str | Path) -> Pair:
 
 @pytest.fixture(scope="module")
 def admin(cluster: LocalCluster) -> Pair:
-    return create_key(cluster, "admin")
+    return create_key(cluster, "admin", "--full-access")
 
 
 def client(cluster: LocalCluster, pair: Pair, region: str = "near", **config: Any) -> Any:
@@ -154,7 +153,7 @@ def test_presigned_urls(cluster: LocalCluster, admin: Pair, url: str) -> None:
 
 def test_grants_and_policies(cluster: LocalCluster, admin: Pair, url: str) -> None:
     reader = create_key(cluster, "reader", "--allow", "ReceiveMessage,GetQueue*:ord*")
-    them = create_key(cluster, "them", "--account", OTHER_ACCOUNT)
+    them = create_key(cluster, "them", "--full-access", "--account", OTHER_ACCOUNT)
     reading, stranger, sqs = client(cluster, reader), client(cluster, them, "far"), client(cluster, admin)
     until(lambda: code_of(reading.get_queue_url, QueueName="orders") == "")
     assert code_of(reading.receive_message, QueueUrl=url) == ""
@@ -218,7 +217,7 @@ def test_nobody_gains_a_permission_through_tasks(cluster: LocalCluster, admin: P
 
 
 def test_throttled_clients_back_off(cluster: LocalCluster, url: str) -> None:
-    slow = create_key(cluster, "slow", "--requests-per-second", "5")
+    slow = create_key(cluster, "slow", "--full-access", "--requests-per-second", "5")
     hasty = client(cluster, slow)
     until(lambda: code_of(hasty.list_queues) == "")
     codes = [code_of(hasty.list_queues) for _ in range(20)]
@@ -231,7 +230,7 @@ def test_throttled_clients_back_off(cluster: LocalCluster, url: str) -> None:
 
 
 def test_revoked_keys_are_refused(cluster: LocalCluster, url: str) -> None:
-    pair = create_key(cluster, "leaver")
+    pair = create_key(cluster, "leaver", "--full-access")
     leaver = client(cluster, pair, "far")
     until(lambda: code_of(leaver.list_queues) == "")
     listed = keys(cluster, "list").stdout

@@ -45,7 +45,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
         admin = cluster.client("manager-near")
         for role in ROLES:
             admin.add_operator(role, {"role": role, "token_sha256": token_digest(f"token-of-{role}")})
-        admin.create_access_key({"access_key_id": "SQKA" + "A" * 16, "user": "shop", "secret": "s" * 40})
+        admin.create_access_key({"access_key_id": "SQKA" + "A" * 16, "user": "shop", "secret": "s" * 40, "grants": []})
         admin.call(routes.CREATE_QUEUE({"name": "orders"}, NewQueue()))
         admin.send_message("orders", "job", NewMessage("body", attributes={"colour": "red"}))
         yield cluster
@@ -128,7 +128,7 @@ def test_the_command_line_works_across_releases(older: str, tmp_path: Path) -> N
             "top --once": "orders",
             "promote orders --to b": "node-b is primary",
             "drain b": "safe to stop",
-            "keys create shop": "aws_access_key_id",
+            "keys create shop --full-access": "aws_access_key_id",
         }.items():
             assert expected in run(commands, f"{command} {where}"), command
     finally:

@@ -137,7 +137,7 @@ def test_a_running_cluster_gets_a_key_and_then_another(tmp_path: Path, capsys: p
         schedule = {"Schedule.s": json.dumps({"cron": "0 0 1 1 *", "body": "SECRET-first"})}
         url = sqs.create_queue(QueueName="q", Attributes=schedule)["QueueUrl"]
         sqs.send_message(QueueUrl=url, MessageBody="SECRET")
-        created = json.loads(site.run("keys", "create", "shop", "--json")[1])
+        created = json.loads(site.run("keys", "create", "shop", "--full-access", "--json")[1])
         sqs = make_client(cluster.endpoints["a"], key=(created["AccessKeyId"], created["SecretAccessKey"]))
         assert "Messages are not encrypted on node-a" in site.run("doctor")[1]
         site.settings = {

@@ -94,5 +94,5 @@ def test_keys_are_made_in_etcd_itself(
     ],
 )
 def test_options_that_do_not_fit_together(options: list[str], error: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert cli.main(["keys", "create", "me", *options]) == 1
+    assert cli.main(["keys", "create", "me", "--full-access", *options]) == 1
     assert error in capsys.readouterr().err

@@ -67,7 +67,8 @@ def keys(cluster: LocalCluster) -> tuple[Pair, Pair]:
     pairs = []
     for user in ("alice", "bob"):
         match = re.fullmatch(
-            r"aws_access_key_id = (\w+)\naws_secret_access_key = (\S+)\n", shadowq(cluster, "keys create", user)
+            r"aws_access_key_id = (\w+)\naws_secret_access_key = (\S+)\n",
+            shadowq(cluster, "keys create --full-access", user),
         )
         assert match
         pairs.append((match[1], match[2]))

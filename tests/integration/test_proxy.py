@@ -55,7 +55,7 @@ def endpoints(cluster: LocalCluster) -> list[str]:
 
 @pytest.fixture(scope="module")
 def connect(cluster: LocalCluster, endpoints: list[str]) -> Iterator[Connect]:
-    key, secret = create_key(cluster, "admin")
+    key, secret = create_key(cluster, "admin", "--full-access")
     write_query_model(cluster.data_dir / "botocore")
     query = botocore.session.Session()
     query.set_config_variable("data_path", str(cluster.data_dir / "botocore"))

@@ -46,7 +46,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
 
 @pytest.fixture(scope="module")
 def pair(cluster: LocalCluster) -> tuple[str, str]:
-    command = [sys.executable, "-m", "distribution_manager", "keys", "create", "me", "--data", str(cluster.data_dir)]
+    command = [sys.executable, "-m", "distribution_manager", "keys", "create", "me", "--full-access"]
+    command += ["--data", str(cluster.data_dir)]
     words = subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()
     return words[2], words[5]
 

@@ -246,7 +246,7 @@ def test_a_certificate_is_replaced_while_serving(cluster: Cluster, files: Path, 
     # an incomplete new key changes nothing
     (files / "endpoint.key").write_text("-----BEGIN PRIVATE KEY-----\n")
     cluster.processes["manager"].send_signal(signal.SIGHUP)
-    until(lambda: "tls-cert: reload failed, keeping the previous contents" in cluster.log("manager"))
+    until(lambda: "tls-cert: reload failed, using nothing new from it" in cluster.log("manager"))
     assert cluster.shown_certificate() == after
     certify(files, "endpoint")
     until(lambda: cluster.shown_certificate() != after)

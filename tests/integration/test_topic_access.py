@@ -50,7 +50,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
 
 @pytest.fixture(scope="module")
 def admin(cluster: LocalCluster) -> User:
-    return User(cluster, "admin")
+    return User(cluster, "admin", "--full-access")
 
 
 def policy(effect: str, principal: object, action: str, **conditions: object) -> str:

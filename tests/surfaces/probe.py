@@ -230,7 +230,7 @@ def use_queues() -> None:
         handle = sqs.receive_message(QueueUrl=url, WaitTimeSeconds=20)["Messages"][0]["ReceiptHandle"]
         sqs.change_message_visibility(QueueUrl=url, ReceiptHandle=handle, VisibilityTimeout=60)
         sqs.delete_message(QueueUrl=url, ReceiptHandle=handle)
-    shadowq("keys create me")
+    shadowq("keys create me --allow *:*")
     deadline = time.monotonic() + 30
     while not all('"delete"' in get("manager", f"/admin/log?queue={name}") for name in ("orders", "steps.fifo")):
         assert time.monotonic() < deadline, "the deletes are not in the operation log"
@@ -271,7 +271,8 @@ def running() -> Iterator[str]:
         for program in ("manager", "node"):
             yield from _metrics(program)
         for command in COMMANDS_WITH_JSON:
-            yield from _json(f"shadowq {command}", shadowq(f"{command} --json"))
+            rights = " --allow *:*" if command.startswith("keys create") else ""
+            yield from _json(f"shadowq {command}", shadowq(f"{command}{rights} --json"))
     finally:
         in_another_process("down")
 

@@ -13,6 +13,7 @@ CONSUMER, READER = ((name, name.ljust(40, "x")) for name in ("consumer", "reader
 ADMIN, RECEIVER, SINGLE, SLOW, LEAVER = (
     (name, name.ljust(40, "x")) for name in ("admin", "receiver", "single", "slow", "leaver")
 )
+_FULL = {"grants": [{"actions": ["*"], "queues": ["*"]}]}
 _SPECIAL = {
     RECEIVER: {"grants": [{"actions": ["ReceiveMessage"], "queues": ["*"]}]},
     CONSUMER: {"grants": [{"actions": _WORK, "queues": ["*"]}]},
@@ -23,7 +24,9 @@ _SPECIAL = {
 
 
 def write_keys(data: Path, *keys: tuple[str, str]) -> None:
-    records = [{"access_key_id": key[0], "user": key[0], "secret": key[1], **_SPECIAL.get(key, {})} for key in keys]
+    records = [
+        {"access_key_id": key[0], "user": key[0], "secret": key[1], **_FULL, **_SPECIAL.get(key, {})} for key in keys
+    ]
     (data / "keys.json").write_text(json.dumps(records))
 
 

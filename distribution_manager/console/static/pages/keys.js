@@ -76,8 +76,8 @@ function NewKey() {
   return html`
     <${FormDialog} title="Create an access key" verb="Create" act=${create}>
       <${Field} label="User" name="user" required />
-      <${Field} label="Actions" name="actions" required defaultValue="*" hint="Such as SendMessage, GetQueue*" />
-      <${Field} label="Queues" name="queues" defaultValue="*" hint="Such as orders-*. Empty: none" />
+      <${Field} label="Actions" name="actions" required hint="Such as SendMessage, GetQueue*. All: *" />
+      <${Field} label="Queues" name="queues" hint="Such as orders-*. All: *. Empty: none" />
       <${Field} label="Topics" name="topics" hint="Such as events-*. Empty: none, or all if the others are both *" />
     <//>`;
 }

@@ -60,7 +60,7 @@ def test_secrets_are_not_shown() -> None:
 
 
 def test_a_grant_that_matches_no_queue_gets_a_warning(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    path, grant = tmp_path / "keys", {"queues": ["jobs-?.fifo", "*", "arn:aws:sqs:*:*:jobs"]}
+    path, grant = tmp_path / "keys", {"actions": ["*"], "queues": ["jobs-?.fifo", "*", "arn:aws:sqs:*:*:jobs"]}
     path.write_text(json.dumps([{"access_key_id": "AKIA1", "user": "me", "secret": SECRET, "grants": [grant]}]))
     assert list(read_keys_file(path)) == ["AKIA1"]
     assert caplog.messages == [f"{path}: AKIA1: 'arn:aws:sqs:*:*:jobs' grants nothing: it is not a queue name"]
@@ -70,7 +70,8 @@ def test_keys_file(tmp_path: Path) -> None:
     path = tmp_path / "keys"
     with pytest.raises(InvalidKeyError, match="cannot be read"):
         read_keys_file(path)
-    path.write_text(json.dumps([{"access_key_id": "AKIA1", "user": "me", "secret": SECRET}]))
+    grants = [{"actions": ["*"], "queues": ["*"]}]
+    path.write_text(json.dumps([{"access_key_id": "AKIA1", "user": "me", "secret": SECRET, "grants": grants}]))
     assert read_keys_file(path) == {"AKIA1": RECORD}
     for text in (
         "{",

@@ -19,8 +19,13 @@ from shadowq.settings import parse_settings
 SECRET = "s3cr3t-s3cr3t-s3cr3t"
 
 
+def record_of(name: str, **more: Any) -> str:
+    grants = [{"actions": ["*"], "queues": ["*"]}]
+    return json.dumps({"access_key_id": name, "user": "me", "secret": SECRET + "//#/*", "grants": grants} | more)
+
+
 def write_keys(path: Path, *ids: str) -> None:
-    path.write_text(json.dumps([{"access_key_id": name, "user": "me", "secret": SECRET} for name in ids]))
+    path.write_text(f"[{', '.join(map(record_of, ids))}]")
 
 
 def directory() -> Directory:
@@ -45,11 +50,44 @@ def test_a_keys_file_is_read_again_when_it_changes(tmp_path: Path, caplog: pytes
     files.reload_changed()
     assert [keys.find(f"AKIA{number}") is not None for number in (1, 2, 3)] == [False, True, True]
 
-    path.write_text("[")
+    path.unlink()
     files.reload()
     assert keys.find("AKIA2") is not None
-    assert "keys-file: reload failed, keeping the previous contents" in caplog.text
+    assert "keys-file: reload failed, using nothing new from it" in caplog.text
     assert SECRET not in caplog.text
+
+
+@pytest.mark.parametrize(
+    "rest",
+    [
+        "]",
+        "",
+        f"// {record_of('GONE')}\n]",
+        f"# {record_of('GONE')}\n]",
+        f"/*\n{record_of('GONE')}\n*/]",
+        f"{record_of('GONE', grants=[{'actions': ['SendMesage'], 'queues': ['a']}])}]",
+        f"{record_of('GONE', disabled=True)}]",
+        f"{record_of('GONE', secret=SECRET)} {record_of('NEW')}]",
+    ],
+)
+def test_a_file_with_a_typo_revokes_what_has_changed_and_adds_nothing(tmp_path: Path, rest: str) -> None:
+    path, files = tmp_path / "keys", WatchedFiles()
+    write_keys(path, "KEPT", "GONE")
+    keys = KeysFile(path, files)
+    path.write_text(f"[{record_of('KEPT')},\n{rest}")
+    files.reload()
+    assert files.refusal("keys-file")
+    assert [name for name in ("KEPT", "GONE", "NEW") if keys.find(name)] == ["KEPT"]
+
+
+@pytest.mark.parametrize(
+    "rights", [{}, {"grants": [{}]}, {"grants": [{"queues": ["a"]}]}, {"grants": [{"actions": ["*"]}]}]
+)
+def test_a_file_gives_no_right_by_omission(tmp_path: Path, rights: dict[str, Any]) -> None:
+    path = tmp_path / "keys"
+    path.write_text(json.dumps([{"access_key_id": "AKIA1", "user": "me", "secret": SECRET, **rights}]))
+    with pytest.raises(ConfigError, match="Full access is"):
+        KeysFile(path, WatchedFiles())
 
 
 @pytest.mark.parametrize("left", ["[]", "\n", ""])
@@ -94,6 +132,13 @@ def test_the_settings_of_access_keys(tmp_path: Path) -> None:
 
 
 # --- etcd ----------------------------------------------------------------------------------------------------------
+
+
+def test_a_key_that_was_stored_without_grants_keeps_full_access() -> None:
+    known = directory()
+    stored = json.dumps({"access_key_id": "AKIA1", "user": "me", "secret": SECRET}).encode()
+    known.snapshot(Snapshot(5, [KeyValue("keys/AKIA1", stored, 5)]))
+    assert make_key_ring(config(), known.access_key).find("AKIA1").principal.allows("PurgeQueue", "orders")
 
 
 def test_the_directory_follows_etcd() -> None:

@@ -45,7 +45,7 @@ class Manager:
 
     def load(self, roles: dict[str, Any]) -> None:
         self._file.write_text(json.dumps(roles))
-        self.sessions.use(read_roles_file(self._file))
+        self.sessions.load(self._file)
 
     async def assume(self, token: str) -> Credentials:
         return self.sessions.begin("billing", await self.issuers.verify(token, time.time()), 7200, 0)
@@ -222,6 +222,18 @@ async def test_removing_the_last_entry_revokes(
         await manager.assume(issuer.token())
 
 
+async def test_a_file_with_a_typo_revokes_what_has_changed(manager: Manager, issuer: LocalIssuer) -> None:
+    given, typo = await manager.assume(issuer.token()), {"name": "other", "subject": []}
+    roles = issuer.roles()
+    with pytest.raises(ValueError, match="unknown field"):
+        manager.load(roles | {"roles": [*roles["roles"], typo]})
+    assert manager.find(given).principal.allows("SendMessage", "invoices")
+    with pytest.raises(ValueError, match="unknown field"):
+        manager.load(roles | {"roles": [*issuer.roles(subjects=["other"])["roles"], typo]})
+    with pytest.raises(UnauthenticatedError):
+        manager.find(given)
+
+
 @pytest.mark.parametrize("emptied", ["actions", "queues"])
 async def test_an_emptied_grant_grants_nothing(manager: Manager, issuer: LocalIssuer, emptied: str) -> None:
     manager.load(issuer.roles(grants=[{emptied: []}]))
@@ -272,8 +284,10 @@ async def test_sessions_share_their_roles_limit(manager: Manager, issuer: LocalI
     [
         ("roles", {"subject": ["a"]}, "unknown field 'subject'"),
         ("roles", {"grants": [{"queue": ["a"]}]}, "unknown field 'queue'"),
-        ("roles", {"grants": [{"actions": ["Send"]}]}, "not an SQS action"),
-        ("roles", {"grants": [{"queues": ["arn:aws:sqs:a"]}]}, "not ARNs"),
+        ("roles", {"grants": [{"actions": ["Send"], "queues": ["a"]}]}, "not an SQS action"),
+        ("roles", {"grants": [{"actions": ["*"], "queues": ["arn:aws:sqs:a"]}]}, "not ARNs"),
+        ("roles", {"grants": [{"queues": ["a"]}]}, "each with actions"),
+        ("roles", {"grants": [{"actions": ["SendMessage"]}]}, "with queues or topics"),
         ("roles", {"subjects": ["*"]}, "role 'billing': subjects"),
         ("roles", {"session_s": 0}, "session_s"),
         ("issuers", {"url": "http://issuer.invalid"}, "must begin with https"),

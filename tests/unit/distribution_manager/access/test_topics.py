@@ -163,7 +163,7 @@ def test_files_grant_and_revoke_topics(kind: str, tmp_path: Path) -> None:
     [
         ({"actions": ["Publish"], "queues": ["orders"]}, "the grant names no topics"),
         ({"actions": ["Publsh"], "topics": ["orders"]}, "not an SQS or SNS action"),
-        ({"topics": [TOPIC_ARN]}, "not ARNs"),
+        ({"actions": ["*"], "topics": [TOPIC_ARN]}, "not ARNs"),
         ({"topic": ["orders"]}, "did you mean topics"),
     ],
 )

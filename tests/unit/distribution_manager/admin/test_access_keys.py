@@ -25,7 +25,7 @@ from shadowq_tools import cli
 from tests.unit.distribution_manager.memory_manager import MemoryManager, start_memory_manager
 
 SECRET = "s3cr3t-s3cr3t-s3cr3t"
-KEY = {"access_key_id": "AKIA1", "user": "me", "secret": SECRET}
+KEY = {"access_key_id": "AKIA1", "user": "me", "secret": SECRET, "grants": [{"actions": ["*"], "queues": ["*"]}]}
 CIPHER = SecretCipher(["0123456789abcdef" * 4])
 
 
@@ -66,11 +66,13 @@ async def test_a_request_can_be_repeated(manager: MemoryManager, address: str) -
 @pytest.mark.parametrize(
     ("arguments", "text"),
     [
-        (["create", "a b"], "no access key was created: user: must be"),
-        (["create", "me", "--account", "1"], "no access key was created: account: must be 12 digits"),
+        (["create", "a b", "--full-access"], "no access key was created: user: must be"),
+        (["create", "me", "--allow=", "--account", "1"], "no access key was created: account: must be 12 digits"),
         (["create", "me", "--allow", "Fly:*"], "no access key was created: grants: 'Fly' is not an SQS action"),
-        (["create", "me", "--bytes-per-second", "-1"], "no access key was created: bytes per second"),
-        (["create", "me", "--requests-per-second", "-1"], "no access key was created: requests per second"),
+        (["create", "me", "--allow=", "--bytes-per-second", "-1"], "no access key was created: bytes per second"),
+        (["create", "me", "--allow=", "--requests-per-second", "-1"], "no access key was created: requests per second"),
+        (["create", "me"], "say what the key may do"),
+        (["create", "me", "--full-access", "--allow=*:a"], "say what the key may do"),
         (["revoke", "AKIA9"], "AKIA9 is not revoked: there is no such access key"),
     ],
 )
@@ -81,6 +83,22 @@ async def test_mistakes_give_one_line(
     printed = capsys.readouterr()
     assert printed.err.startswith(f"shadowq: {text}")
     assert printed.err.count("\n") == 1
+
+
+@pytest.mark.parametrize(
+    ("rights", "text"),
+    [
+        ({}, "Full access is"),
+        ({"grants": [{"queues": ["a"]}]}, "Full access is"),
+        ({"grants": [{"actions": ["SendMessage"]}]}, "Full access is"),
+        ({"grants": [{"actions": ["*"], "queues": ["*"], "topic": []}]}, "did you mean topics"),
+    ],
+)
+async def test_no_right_is_given_by_omission(manager: MemoryManager, address: str, rights: Any, text: str) -> None:
+    key = {"access_key_id": "AKIA1", "user": "me", "secret": SECRET, **rights}
+    with pytest.raises(ClusterError, match=text):
+        await asyncio.to_thread(AdminClient([f"http://{address}"]).create_access_key, key)
+    assert not manager.core.directory.access_keys
 
 
 async def test_an_unreadable_key_does_not_hide_the_others(

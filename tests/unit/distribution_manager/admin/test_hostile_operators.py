@@ -107,11 +107,11 @@ async def test_operators_leave_connections_for_members(wire: Wire, monkeypatch: 
 
 async def test_the_log_says_what_is_granted_at_any_log_level(wire: Wire, caplog: pytest.LogCaptureFixture) -> None:
     assert not logging.getLogger().isEnabledFor(logging.INFO)
-    key = json.dumps({"access_key_id": "AKIA1", "user": "eve", "secret": SECRET}).encode()
+    key = json.dumps({"access_key_id": "AKIA1", "user": "eve", "secret": SECRET, "grants": []}).encode()
     assert await wire.status("administer", "POST /admin/keys", key) == 200
     assert await wire.status("administer", "POST /admin/operators?name=eve", record("operate")) == 200
     assert caplog.messages == [
-        'operator administer: /admin/keys {"access_key_id":"AKIA1","user":"eve"}',
+        'operator administer: /admin/keys {"access_key_id":"AKIA1","user":"eve","grants":[]}',
         'operator administer: /admin/operators?name=eve {"role":"operate"}',
     ]
 
@@ -143,7 +143,7 @@ async def test_records_of_keys_and_operators_have_a_size(wire: Wire, monkeypatch
 
 
 async def test_a_time_that_no_calendar_has_breaks_no_list(wire: Wire) -> None:
-    key = {"access_key_id": "AKIA1", "user": "eve", "secret": SECRET, "created_ms": 10**18}
+    key = {"access_key_id": "AKIA1", "user": "eve", "secret": SECRET, "grants": [], "created_ms": 10**18}
     assert await wire.status(SECRET, "POST /admin/keys", json.dumps(key).encode()) == 200
     assert await wire.status(SECRET, "GET /admin/keys") == 200
 

@@ -44,7 +44,7 @@ async def test_topics_wait_for_the_upgrade(manager: MemoryManager) -> None:
 @pytest.mark.parametrize(
     ("options", "grants"),
     [
-        ([], None),
+        (["--full-access"], [{"actions": ["*"], "queues": ["*"]}]),
         (["--topics=Publish:a,b*"], [PUBLISH]),
         (["--topics="], []),
         (["--topics=Publish:a,b*", "--allow=*:q"], [{"actions": ["*"], "queues": ["q"]}, PUBLISH]),

@@ -127,7 +127,7 @@ def test_a_certificate_that_others_would_refuse_is_not_loaded(
     files.reload_changed()
     reason = {"expired": "certificate has expired", "with another key": "key values mismatch"}
     (line,) = caplog.messages
-    assert "tls-cert: reload failed, keeping the previous contents" in line
+    assert "tls-cert: reload failed, using nothing new from it" in line
     assert str(cert) in line
     assert reason.get(fault, "certificate verify failed: self-signed certificate") in line
     assert registry.get_sample_value("shadowq_files_refused") == 1

@@ -57,7 +57,7 @@ def test_an_invalid_file_is_reported_once_and_tried_again(number: Number, caplog
     for _ in range(3):
         files.reload_changed()
     (record,) = caplog.records
-    assert record.getMessage().startswith("number-file: reload failed, keeping the previous contents: invalid literal")
+    assert record.getMessage().startswith("number-file: reload failed, using nothing new from it: invalid literal")
     assert (number.value, number.loads) == (1, 4)
     assert registry.get_sample_value("shadowq_files_refused") == 1
     number.path.unlink()

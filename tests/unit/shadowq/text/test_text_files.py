@@ -36,7 +36,7 @@ from shadowq_tools.drills.report import signature
 from shadowq_tools.drills.scenario import Scenario, read_toml
 
 KEY = "0123456789abcdef" * 4
-RECORD = {"access_key_id": "AKIA1", "user": "app", "secret": KEY}
+RECORD = {"access_key_id": "AKIA1", "user": "app", "secret": KEY, "grants": []}
 SCENARIO = 'title = "Café"\n[[steps]]\nfault = "kill"\ntarget = "region"\naway_s = 20\n'
 
 SAVED: dict[str, Callable[[str], bytes]] = {
