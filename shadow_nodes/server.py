@@ -113,6 +113,7 @@ class NodeServer:
                 settings.cluster,
                 settings.log_retained_bytes,
                 VERSION,
+                encrypts=self._encrypted is not None,
             ),
             self._encrypted or store,
         )

@@ -15,6 +15,7 @@ from distribution_manager.access.principals import Principal
 from distribution_manager.coordination.interface import Coordination
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.placement.placement import Placement
+from distribution_manager.core.queue_config.queue_attributes import asked_encryption
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.later import Later
 from distribution_manager.queues.errors import InvalidRedriveError
@@ -66,6 +67,10 @@ class Queues(QueueService):
             same = "must be in same region" if target.region != self._home.region else "owner should be same"
             raise InvalidRedriveError("RedrivePolicy", policy, f"Dead-letter target {same} as the source.")
         await super()._check_dead_letter_queue(name, policy)
+
+    def why_unencrypted(self, attributes: Mapping[str, str | None]) -> str:
+        """Programs that ask for encryption in production must run here, and read back what they have set."""
+        return "" if asked_encryption(attributes) else "shadowq dev encrypts nothing"
 
     def regions(self) -> list[str]:
         return []

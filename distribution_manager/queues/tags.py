@@ -6,7 +6,9 @@ If a call has both the tag and the attribute, the attribute wins.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 
+from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.queue_config import queue_attributes as meaning
 from distribution_manager.core.queue_config.pause_attributes import PAUSE_SETTINGS, PAUSED
 from distribution_manager.queues.attribute_validation import check_attributes
@@ -62,6 +64,23 @@ def attributes_in(tags: Mapping[str, str]) -> dict[str, str]:
             except InvalidAttributeError as error:
                 raise InvalidTagError(f"Invalid value for the tag {tag}: {error}") from error
     return found
+
+
+def reported_tags(queue: QueueMetadata) -> dict[str, str]:
+    """Returns the queue's tags. One whose attribute was changed since has that value, or is left out without one.
+
+    The tags of a pause stay, because a tool that sets them again would undo an operator's pause.
+    """
+    tags, held = dict(queue.tags), {**queue.attributes}
+    if not queue.shadow_factor_grows:
+        held[meaning.SHADOW_FACTOR] = str(queue.shadow_factor)
+    for key, text in queue.tags.items():
+        if (name := meaning.TAGS.get(key.lower())) and name not in PAUSE_SETTINGS:
+            with suppress(InvalidTagError):  # An older release may have stored any value.
+                if attributes_in({key: text})[name] != held.get(name, ""):
+                    del tags[key]
+                    tags |= {key: held[name]} if name in held else {}
+    return tags
 
 
 def changed_attributes(

@@ -101,6 +101,7 @@ class NodeConfig(msgspec.Struct, frozen=True):
     log_retained_bytes: int
     release: str = ""
     """ShadowQ's version, which the node reports to managers."""
+    encrypts: bool = False
 
 
 class NodeBatch(msgspec.Struct):
@@ -185,6 +186,7 @@ class NodeCore:
             list(identity.former),
             identity.seen,
             identity.standing,
+            config.encrypts,
         )
 
     def disconnected(self, link: LinkId) -> None:

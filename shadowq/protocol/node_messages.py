@@ -379,7 +379,7 @@ class Welcome(Value, frozen=True, tag=40):
     ``release`` is ShadowQ's version, for people; "" if the node does not report it. The node knows the versions from
     ``version`` to ``newest`` (see versions.py). ``shards_version`` is the highest at which a shard in its store works.
     ``age`` and ``written_ms``: see StoreAge. ``former``: what the store was before it was set back. ``seen``: the ages
-    of other nodes' stores that it knows.
+    of other nodes' stores that it knows. ``encrypts``: it has a key for its store; None before release 0.6.
     """
 
     version: int
@@ -396,6 +396,7 @@ class Welcome(Value, frozen=True, tag=40):
     former: list[FormerStore] = []
     seen: dict[str, StoreAge] = {}
     standing: Standing = FIRST_STANDING
+    encrypts: bool | None = None
 
 
 class Faults(Value, frozen=True):

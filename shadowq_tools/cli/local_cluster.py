@@ -130,6 +130,7 @@ def run_up(options: argparse.Namespace) -> int:
         port=options.port,
         detached=options.detach,
         streams=True,
+        encrypts=True,
         commands=commands,
         distances=options.round_trip_ms,
         etcd_members=options.etcd_members,

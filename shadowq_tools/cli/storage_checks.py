@@ -34,10 +34,7 @@ def notes(nodes: list[NodeStorage]) -> Iterator[str]:
             counts = f"{node['repaired']:,} records and {node['resynced']:,} replicas"
             yield f"{node['node']} has repaired {counts} since it started: check its disk."
     if keyless := [node["node"] for node in nodes if node["key"] == PLAIN]:
-        yield (
-            f"Messages are not encrypted on {first_names(keyless)}, although queues report SqsManagedSseEnabled or a "
-            "KMS key: give the nodes an --encryption-key-file."
-        )
+        yield f"Messages are not encrypted on {first_names(keyless)}: give the nodes an --encryption-key-file."
     if behind := [node["node"] for node in nodes if node["keys_in_use"] != [node["key"]]]:
         yield f"Not all data has the current key on {first_names(behind)}: see shadowq encryption."
     if oldest_ms := min((node["scrubbed_ms"] or 0 for node in nodes), default=0):

@@ -55,7 +55,9 @@ from shadowq_tools.local_cluster.processes import (
 )
 from shadowq_tools.local_cluster.requests import REQUESTS_FOLDER, ControlRequest, pending_requests
 from shadowq_tools.local_cluster.state import (
+    NODE_KEY_FILE,
     RELAY,
+    STATE_FILE,
     ClusterState,
     DataLock,
     Member,
@@ -88,6 +90,7 @@ class LocalCluster:
         port: int | None = None,
         detached: bool = False,
         streams: bool = False,
+        encrypts: bool = False,
         commands: Commands | None = None,
         distances: Distances | None = None,
         etcd_members: int | None = None,
@@ -97,11 +100,13 @@ class LocalCluster:
         ``regions``, ``port``, ``distances`` and ``etcd_members`` are by default those of the stored cluster, or of
         plan.py for a new one.
         ``detached``: the members outlive this process. ``streams``: managers serve gRPC, WebSocket and the console.
+        ``encrypts``: a new cluster's nodes get a key. A stored one gets none, or its former release could not open it.
         """
         self.data_dir = data_dir.absolute()
         self._regions = None if regions is None else list(regions)
         self._port = port
         self._streams = streams
+        self._encrypts = encrypts
         self._distances = distances
         self._etcd_members = etcd_members
         self._links: dict[str, RelayedLink] = {}
@@ -458,6 +463,8 @@ class LocalCluster:
             for folder in (self.data_dir, self.data_dir / "logs", self.data_dir / REQUESTS_FOLDER):
                 make_private_directory(folder)
             make_secret(self.data_dir)
+            if self._encrypts and not (self.data_dir / STATE_FILE).exists():
+                make_secret(self.data_dir, NODE_KEY_FILE)
         except OSError as error:
             raise ClusterError(f"{self.data_dir} cannot be used ({error.strerror}): use another --data") from error
 

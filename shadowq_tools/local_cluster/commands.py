@@ -10,7 +10,7 @@ from typing import Final
 from shadowq_tools.local_cluster.embedded_etcd import ELECTION_MS, etcd_command
 from shadowq_tools.local_cluster.plan import STREAM_PORTS
 from shadowq_tools.local_cluster.ports import LOOPBACK
-from shadowq_tools.local_cluster.state import SECRET_FILE, ClusterState, Member
+from shadowq_tools.local_cluster.state import NODE_KEY_FILE, SECRET_FILE, ClusterState, Member
 
 DISTANT_ELECTION_MS: Final = 2000
 """For an etcd of several members, as in docs/production.md. Heartbeats take a tenth of it."""
@@ -56,6 +56,8 @@ class Commands:
             "data": str(data_dir / member.name),
             "secret-file": str(data_dir / SECRET_FILE),
         }
+        if (data_dir / NODE_KEY_FILE).exists():
+            options["encryption-key-file"] = str(data_dir / NODE_KEY_FILE)
         if member.joins:
             options["join"] = _addresses(state, state.managers, "link")
             options["advertise"] = _addresses(state, [member], "link")

@@ -26,6 +26,7 @@ from shadowq_tools.local_cluster.processes import ProcessId
 STATE_FILE: Final = "cluster.json"
 LOCK_FILE: Final = "cluster.lock"
 SECRET_FILE: Final = "secret"
+NODE_KEY_FILE: Final = "node-key"
 SECRET_BYTES: Final = 32
 
 RELAY: Final = "relay"
@@ -112,9 +113,9 @@ def replace_json(path: Path, value: object) -> None:
     new.replace(path)
 
 
-def make_secret(data_dir: Path) -> None:
-    """Creates the secret that managers and nodes share, unless it exists. Only the file's owner can read it."""
-    path = data_dir / SECRET_FILE
+def make_secret(data_dir: Path, name: str = SECRET_FILE) -> None:
+    """Creates the cluster's secret or the nodes' key, unless it exists. Only the file's owner can read it."""
+    path = data_dir / name
     if not path.exists():
         with open(path, "w", opener=private_opener) as file:
             file.write(secrets.token_hex(SECRET_BYTES) + "\n")

@@ -160,7 +160,7 @@ class Move:
             yield "it is paused, so no message moves until it is resumed. The new queue is not paused"
         yield from self._policy_notes()
         if "KmsMasterKeyId" in old:
-            yield "it has a KMS key, with which ShadowQ encrypts nothing: encrypt the nodes' disks"
+            yield "it has a KMS key, for which ShadowQ uses its nodes' keys: each needs an --encryption-key-file"
         if self.is_left_to_others:
             yield f"its messages stay, since it is a dead-letter queue of {self.shared_with}: name it to move them"
         elif obstacle := self.obstacle():

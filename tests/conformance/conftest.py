@@ -171,7 +171,9 @@ def make_client(session: boto3.session.Session, endpoint: str, service: str = "s
 
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    with LocalCluster(tmp_path_factory.mktemp("conformance"), port=0, commands=StrictCommands()) as running:
+    with LocalCluster(
+        tmp_path_factory.mktemp("conformance"), port=0, encrypts=True, commands=StrictCommands()
+    ) as running:
         yield running
 
 

@@ -29,7 +29,7 @@ def credentials(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    with LocalCluster(tmp_path_factory.mktemp("cluster"), regions=["a", "b", "c"], port=0) as cluster:
+    with LocalCluster(tmp_path_factory.mktemp("cluster"), regions=["a", "b", "c"], port=0, encrypts=True) as cluster:
         wait_for(cluster.is_upgraded, WAIT_S)
         yield cluster
 

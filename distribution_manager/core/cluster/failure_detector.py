@@ -166,6 +166,8 @@ class FailureDetector:
         self.manager_probes: dict[str, LinkProbe] = defaultdict(LinkProbe)
         self.reports: dict[str, tuple[int, LinkReport]] = {}
         """By manager, this one too: a process id, and its newest report."""
+        self.encrypts: dict[str, bool | None] = {}
+        """What each node has said in its last Welcome. It outlives the link."""
         self.stall_ms = 0
         """The length of this process's pauses, while it is paused most of the time."""
         self.result_bytes = 0
@@ -184,6 +186,7 @@ class FailureDetector:
         if self._first_up_ms is None:
             self._first_up_ms = now_ms
         self.credits[node].reset()
+        self.encrypts[node] = welcome.encrypts
         self.nodes[node] = NodeLink(welcome, self._round_trip(f"nodes/{node}"), now_ms)
 
     def node_down(self, node: str) -> bool:

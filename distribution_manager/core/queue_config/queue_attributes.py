@@ -184,18 +184,26 @@ def effective(metadata: QueueMetadata) -> dict[str, str]:
     return attributes
 
 
+def asked_encryption(attributes: Mapping[str, str | None]) -> str:
+    """Returns the name of the attribute that asks for encryption, or ""."""
+    if attributes.get("SqsManagedSseEnabled") == "true":
+        return "SqsManagedSseEnabled"
+    return "KmsMasterKeyId" if attributes.get("KmsMasterKeyId") else ""
+
+
 def differing_attribute(
     metadata: QueueMetadata, attributes: Mapping[str, str], shadow_factor: int | None = None
 ) -> str | None:
     """The name of the first attribute in CreateQueue's ``attributes`` that the queue has with another value, or None.
 
     RedrivePolicy, RedriveAllowPolicy and Policy are compared by their meaning, so that spacing does not matter.
+    SqsManagedSseEnabled=false never differs, because every queue reports it while a node has no key.
     """
     held = shard_defaults(metadata) | effective(metadata)
     if shadow_factor is not None and shadow_factor != metadata.shadow_factor:
         return SHADOW_FACTOR
     for name, value in attributes.items():
-        if name in (PAUSED_BY, PAUSED_AT):
+        if name in (PAUSED_BY, PAUSED_AT) or (name, value) == ("SqsManagedSseEnabled", "false"):
             continue
         if held.get(name, "") != value and not _same_policy(name, held.get(name, ""), value):
             return name

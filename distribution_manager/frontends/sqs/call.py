@@ -208,6 +208,11 @@ class Call(msgspec.Struct, eq=False):
         if not url:
             raise missing_parameter("QueueUrl")
         name = self.named_queue = name_in(url)
+        if self.queues.is_foreign(name_in(url.rstrip("/").removesuffix(name))):
+            text = (
+                f"The specified queue does not exist: this cluster has only the account {self.shared.config.account}."
+            )
+            raise SqsError(errors.QUEUE_DOES_NOT_EXIST, text)
         queue = self.queues.open_known_queue(name, self.action, self.principal, self.conditions)
         if queue is not None:
             self.queue_name = queue.name

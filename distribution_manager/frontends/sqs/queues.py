@@ -8,7 +8,6 @@ from collections.abc import Iterable
 from itertools import filterfalse, islice, takewhile
 
 from distribution_manager.core.queue_config.pause_attributes import without_ended_pause
-from distribution_manager.core.queue_config.queue_attributes import effective
 from distribution_manager.core.queue_config.task_attributes import is_task_attribute
 from distribution_manager.frontends.sqs import errors, task_forms
 from distribution_manager.frontends.sqs.call import NAMES_MAX, Call, check_count
@@ -124,7 +123,7 @@ async def get_queue_attributes(call: Call, request: GetQueueAttributesRequest) -
         found["ApproximateNumberOfMessagesDelayed"] = str(counts.delayed)
     found["CreatedTimestamp"] = str(queue.created_ms // 1000)
     found["LastModifiedTimestamp"] = str((queue.modified_ms or queue.created_ms) // 1000)
-    found |= without_ended_pause(effective(queue), call.queues.unix_ms)
+    found |= without_ended_pause(call.queues.reported_attributes(queue), call.queues.unix_ms)
     if "QueueId" in names and call.queues.lends:  # so a migration also learns that it will get loans
         found["QueueId"] = queue.queue_id
     if asked := sorted(name for name in names if name.startswith(task_forms.STATUS)):

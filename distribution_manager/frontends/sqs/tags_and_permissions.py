@@ -22,6 +22,7 @@ from distribution_manager.frontends.sqs.models import (
 )
 from distribution_manager.queues.attribute_validation import statements_of
 from distribution_manager.queues.errors import ChangedMeanwhileError, QueueUnavailableError
+from distribution_manager.queues.tags import reported_tags
 from distribution_manager.queues.text_validation import is_name
 
 PERMISSION_ACTIONS_MAX = 7
@@ -68,7 +69,7 @@ async def untag_queue(call: Call, request: UntagQueueRequest) -> None:
 
 async def list_queue_tags(call: Call, request: QueueRequest) -> ListQueueTagsResult:
     queue = await call.queue(request.queue_url)
-    return ListQueueTagsResult(dict(queue.tags) or None)
+    return ListQueueTagsResult(reported_tags(queue) or None)
 
 
 # --- permissions ---------------------------------------------------------------------------------------------------

@@ -70,6 +70,7 @@ class MemoryManager(ManagerDriver):
         self.watch = InterruptibleWatch(self.etcd)
         nodes = [NodeRecord(node=name, region=name, address="127.0.0.1:1", incarnation="1") for name in REGIONS]
         self.etcd.transact(Transaction([], [Put(node_key(node.node), encode_record(node)) for node in nodes]))
+        self.core.env.links.encrypts.update(dict.fromkeys(REGIONS, True))
         self.etcd.listeners.append(self._follow_etcd)
         self._follow_etcd()
 

@@ -12,6 +12,7 @@ from botocore.exceptions import ClientError
 from distribution_manager.core.cluster.records import encode_record
 from distribution_manager.core.queue_config.queue_attributes import TAGS
 from distribution_manager.frontends.sqs.config import SqsConfig
+from shadowq.protocol.versions import ENCRYPTION
 
 ARN = "arn:aws:sqs:us-east-1:000000000000:"
 
@@ -29,8 +30,17 @@ def url(sqs: Any) -> str:
     return str(sqs.create_queue(QueueName="orders")["QueueUrl"])
 
 
+@pytest.fixture
+def encrypting(server: Any) -> None:
+    server.manager.core.env.version = ENCRYPTION
+
+
 def attributes(sqs: Any, url: str, *names: str) -> dict[str, str]:
     return dict(sqs.get_queue_attributes(QueueUrl=url, AttributeNames=list(names) or ["All"]).get("Attributes", {}))
+
+
+def test_a_cluster_without_an_account_id_takes_any(sqs: Any, url: str) -> None:
+    assert attributes(sqs, url.replace("000000000000", "999999999999")) == attributes(sqs, url)
 
 
 def test_create_find_list_delete(server: Any, sqs: Any) -> None:
@@ -81,6 +91,7 @@ def test_fifo_names(sqs: Any) -> None:
     sqs.create_queue(QueueName="-_" * 40)
 
 
+@pytest.mark.usefixtures("encrypting")
 def test_attributes_by_default(server: Any, sqs: Any, url: str) -> None:
     created = str(server.manager.now_ms // 1000)
     standard = {
@@ -116,6 +127,7 @@ def test_attributes_by_default(server: Any, sqs: Any, url: str) -> None:
     }
 
 
+@pytest.mark.usefixtures("encrypting")
 def test_set_and_remove_attributes(server: Any, sqs: Any, url: str) -> None:
     server.manager.now_ms += 7_000
     statement = {"Effect": "Allow", "Principal": "*", "Action": "sqs:*", "Resource": "*"}
@@ -136,6 +148,7 @@ def test_set_and_remove_attributes(server: Any, sqs: Any, url: str) -> None:
     assert server.manager.machine(server.manager.find("orders").shard(0)).settings.visibility_timeout_ms == 5_000
 
 
+@pytest.mark.usefixtures("encrypting")
 def test_a_queue_that_loses_its_key_has_no_encryption(sqs: Any, url: str) -> None:
     """Terraform takes a key away with these two values. LocalStack's tests found SQS to answer so."""
     names = ("KmsMasterKeyId", "KmsDataKeyReusePeriodSeconds", "SqsManagedSseEnabled")
@@ -478,13 +491,16 @@ def test_public_url_and_name_reuse(serve: Callable[..., Any], connect: Callable[
     sqs = connect(server, protocol)
     url = sqs.create_queue(QueueName="orders")["QueueUrl"]
     assert url == "https://q.example.com/123456789012/orders"
-    assert attributes(sqs, server.url_of("orders"), "QueueArn") == {
-        "QueueArn": "arn:aws:sqs:eu-north-1:123456789012:orders"
-    }
+    assert attributes(sqs, url, "QueueArn") == {"QueueArn": "arn:aws:sqs:eu-north-1:123456789012:orders"}
+    assert attributes(sqs, "orders") == attributes(sqs, "http://elsewhere/123456789012/orders/")
+    for call, more in ((sqs.send_message, {"MessageBody": "x"}), (sqs.purge_queue, {}), (sqs.delete_queue, {})):
+        code, message = refused(call, QueueUrl="https://q.example.com/999999999999/orders", **more)
+        assert code.endswith("NonExistentQueue")
+        assert "only the account 123456789012" in message
     assert refused(sqs.get_queue_url, QueueName="orders", QueueOwnerAWSAccountId="999999999999")[0].endswith(
         "NonExistentQueue"
     )
-    sqs.delete_queue(QueueUrl=server.url_of("orders"))
+    sqs.delete_queue(QueueUrl=url)
     code, message = refused(sqs.create_queue, QueueName="orders")
     assert code == "AWS.SimpleQueueService.QueueDeletedRecently"
     assert "60 seconds" in message
