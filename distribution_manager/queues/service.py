@@ -116,6 +116,7 @@ class QueueService(MessageCalls):
         wanted_attributes = {key: value for key, value in (given | pause).items() if value}
         check_throughput(wanted_attributes)
         self._check_upgraded_for(wanted_attributes)
+        self.check_honoured(wanted_attributes)
         self.check_policy(name, wanted_attributes.get("Policy"))
         given_factor = wanted_attributes.pop(SHADOW_FACTOR, None)
         shadow_factor = None if given_factor is None else int(given_factor)
@@ -242,6 +243,7 @@ class QueueService(MessageCalls):
         if attributes:
             check_throughput({**queue.attributes, **changes})
         self._check_upgraded_for(changes)
+        await self.check_honoured_change(queue, changes)
         self.check_policy(queue.name, changes.get("Policy"))
         await self._task_checks.attributes(queue.name, queue.attributes, changes, asker)
         await self._check_dead_letter_queue(queue.name, given.get("RedrivePolicy", ""))

@@ -134,6 +134,7 @@ class TopicService:
     async def set_attributes(self, topic: QueueMetadata, changes: Attributes) -> None:
         """An empty value removes an attribute."""
         self._queues.check_policy(topic.name, changes.get("Policy"))
+        self._queues.check_honoured(changes)
         await self._edit(topic, lambda attributes: attributes.update(changes))
 
     async def tag(

@@ -86,7 +86,10 @@ class Topics:
 
     async def get_attributes(self, call: Call, request: Request) -> Result:
         topic = await self.service.latest(await self.open(call, request.topic_arn))
-        return Result(attributes=attributes.shown(topic, self.arn_of(topic.name)))
+        shown = attributes.shown(topic, self.arn_of(topic.name))
+        if call.queues.why_unencrypted(topic.attributes):
+            shown.pop("KmsMasterKeyId", None)
+        return Result(attributes=shown)
 
     async def set_attribute(self, call: Call, request: Request) -> None:
         topic = await self.open(call, request.topic_arn)
