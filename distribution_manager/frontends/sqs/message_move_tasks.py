@@ -134,7 +134,7 @@ async def _queue(call: Call, arn: str | None, parameter: str, action: str = "") 
     name = meaning.name_in_arn(arn)
     queue = await call.queues.find_queue(name)
     call.check_permission(name, queue, action)
-    if queue is None:
+    if queue is None or call.queues.is_foreign(arn.split(":")[4]):
         raise SqsError(
             errors.RESOURCE_NOT_FOUND, f"The resource that you specified for the {parameter} parameter doesn't exist."
         )
