@@ -72,6 +72,10 @@ class Queues(QueueService):
         """Programs that ask for encryption in production must run here, and read back what they have set."""
         return "" if asked_encryption(attributes) else "shadowq dev encrypts nothing"
 
+    def is_foreign(self, account: str) -> bool:
+        """With separate regions, other accounts exist here, and their queues are refused in SQS's words."""
+        return self._home is None and super().is_foreign(account)
+
     def regions(self) -> list[str]:
         return []
 
