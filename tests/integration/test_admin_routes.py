@@ -128,7 +128,7 @@ def test_the_command_line_works_across_releases(older: str, tmp_path: Path) -> N
             "top --once": "orders",
             "promote orders --to b": "node-b is primary",
             "drain b": "safe to stop",
-            "keys create shop --full-access": "aws_access_key_id",
+            "keys create shop --allow *:*": "aws_access_key_id",
         }.items():
             assert expected in run(commands, f"{command} {where}"), command
     finally:
