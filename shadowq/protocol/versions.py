@@ -155,6 +155,11 @@ ORDERED_REPAIRS = 6
 """An operator's act that passes over a FIFO message in flight leaves the rest of its group (Repair.job)."""
 PERMITTED_REDRIVES = 6
 """A move task returns dead letters only to the queues that its starter may send to (Redrive.permitted)."""
+KEPT_COPIES = 6
+"""A refused copy goes to its subscription's dead-letter queue, with its source and reason (Recipient.refusal). A queue
+delivers its outbox before it is deleted."""
+BOUND_CONSENT = 6
+"""A new queue gets what was meant for its name only if its creator may (QueueMetadata.closed_to, reply_owner)."""
 
 
 class WrongReleaseError(ProtocolError):
