@@ -26,8 +26,8 @@ from shadowq.text.quoting import excerpt
 CONTENT_TYPE = "text/xml"
 VERSION = "2012-11-05"
 NAMESPACE = f"http://queue.amazonaws.com/doc/{VERSION}/"
-FIELDS_MAX = 2_000
-"""A form with ten messages of ten attributes each has about 400 fields."""
+FIELDS_MAX = 4_000
+"""A PublishBatch with ten messages of 100 attributes each has about 3,100 fields."""
 DEPTH_MAX = 6
 """How many dots a name can have, as SendMessageBatchRequestEntry.1.MessageAttribute.1.Value.StringListValue.1 does."""
 

@@ -110,7 +110,7 @@ def test_sts_says_who_calls(shadowq: ShadowQ) -> None:
 
 
 def test_forms_for_sts_have_the_limits_of_those_for_sqs(shadowq: ShadowQ) -> None:
-    query = "Action=GetCallerIdentity" + "&a=b" * 2_000
+    query = "Action=GetCallerIdentity" + "&a=b" * 4_000
     status, text = ask(shadowq, "GET", f"/?{query}", Authorization="Credential=a/20300101/us-east-1/sts/aws4_request")
     assert status == 400
-    assert "at most 2000 fields" in text
+    assert "at most 4000 fields" in text

@@ -55,7 +55,7 @@ def request_of(operation: str, body: bytes, **headers: str) -> HttpRequest:
         ("ReceiveMessage", b"{" + b" " * 65_536 + b"}", "65536 bytes"),
         ("", b"Action=ReceiveMessage&a=" + b"a" * 65_536, "65536 bytes"),
         ("", b"Action=ListQueues&a=" + b"%" * 100_000, "2000 percent signs"),
-        ("", b"Action=ListQueues" + b"&a=" * 100_000, "2000 fields"),
+        ("", b"Action=ListQueues" + b"&a=" * 100_000, "4000 fields"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
