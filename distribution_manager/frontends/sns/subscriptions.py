@@ -9,7 +9,7 @@ from typing import Any
 
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.queue_config.topic_attributes import Subscription, subscriptions_of
-from distribution_manager.frontends.sns.attributes import read_json
+from distribution_manager.frontends.sns.attributes import ARN_CHARACTERS_MAX, read_json
 from distribution_manager.frontends.sns.errors import AttributeValueError, invalid, unsupported
 from distribution_manager.frontends.sns.models import Request, Result
 from distribution_manager.frontends.sns.topics import ARN_PARTS, Topics, arn_parts, page, place_in
@@ -21,6 +21,7 @@ from distribution_manager.queues.topics import subscription_in
 from shadowq.text.quoting import excerpt
 
 _is_uuid = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE).fullmatch
+_is_plain_arn = re.compile(rf"[\w:.-]{{1,{ARN_CHARACTERS_MAX}}}", re.ASCII).fullmatch
 _OTHER_PROTOCOLS = frozenset({"application", "email", "email-json", "firehose", "http", "https", "lambda", "sms"})
 _UNSUPPORTED = {
     "DeliveryPolicy": "delivery policies of subscriptions, which are for HTTP",
@@ -49,7 +50,7 @@ class Subscriptions:
         given = self._fields(request.attributes, queue)
         await self._service.fence(topic, call.asker, call.begin_change())
         subscription = await self._service.subscribe(topic, queue, request.endpoint, given, call.asker)
-        return Result(subscription_arn=self._summary(topic, subscription)["SubscriptionArn"])
+        return Result(subscription_arn=self._summary(topic, subscription, request.topic_arn)["SubscriptionArn"])
 
     async def unsubscribe(self, call: Call, request: Request) -> None:
         with suppress(NoSuchQueueError):
@@ -57,7 +58,7 @@ class Subscriptions:
 
     async def get_attributes(self, call: Call, request: Request) -> Result:
         topic, found = await self._find(call, request)
-        shown = self._summary(topic, found) | {
+        shown = self._summary(topic, found, (request.subscription_arn or "").rpartition(":")[0]) | {
             "ConfirmationWasAuthenticated": "true",
             "PendingConfirmation": "false",
             "RawMessageDelivery": str(found.raw).lower(),
@@ -82,20 +83,21 @@ class Subscriptions:
 
     async def list_of_topic(self, call: Call, request: Request) -> Result:
         topic = await self._topics.open(call, request.topic_arn)
-        return self._page([await self._service.latest(topic)], place_in(request.next_token))
+        return self._page([await self._service.latest(topic)], place_in(request.next_token), request.topic_arn)
 
-    def _page(self, topics: Iterable[QueueMetadata], after: str) -> Result:
+    def _page(self, topics: Iterable[QueueMetadata], after: str, asked: str = "") -> Result:
         """A space sorts before all characters of names, so the places are in the order of the topics."""
         found, token = page(
-            (place, self._summary(topic, one))
+            (place, self._summary(topic, one, asked))
             for topic in topics
             for one in subscriptions_of(topic.attributes)
             if (place := f"{topic.name} {one.queue}") > after
         )
         return Result(subscriptions=found, next_token=token)
 
-    def _summary(self, topic: QueueMetadata, subscription: Subscription) -> dict[str, str]:
-        arn = self._topics.arn_of(topic.name)
+    def _summary(self, topic: QueueMetadata, subscription: Subscription, asked: str) -> dict[str, str]:
+        """``asked``: the topic's ARN in the request. It may have any region, and Terraform expects it back."""
+        arn = asked if _is_plain_arn(asked) else self._topics.arn_of(topic.name)
         names = {"SubscriptionArn": f"{arn}:{subscription.id}", "TopicArn": arn, "Endpoint": subscription.endpoint}
         return names | {"Owner": self._topics.account, "Protocol": "sqs"}
 
@@ -151,6 +153,8 @@ class Subscriptions:
         arn = policy.get("deadLetterTargetArn") if isinstance(policy, dict) else None
         if not (fallback := self._queue_in(arn, "RedrivePolicy")):
             raise AttributeValueError("RedrivePolicy: deadLetterTargetArn is an invalid arn")
+        if fallback == queue:
+            raise AttributeValueError("RedrivePolicy: deadLetterTargetArn must name another queue than the endpoint")
         if queue.endswith(".fifo") and not fallback.endswith(".fifo"):
             raise AttributeValueError(
                 "RedrivePolicy: must use a FIFO queue as DLQ for a FIFO Subscription to a FIFO Topic."
