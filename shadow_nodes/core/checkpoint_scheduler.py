@@ -49,6 +49,7 @@ class SpaceReclaimer:
         """While memory is scarce: replicas in which a purge may have left something."""
         self._limited: dict[ShardKey, Replica] = {}
         """Replicas that may keep less than CONTENT_BYTES_MAX of contents in memory."""
+        self._unsaved_bytes = 0
         self._reserved: dict[ShardKey, int] = {}
         """Memory for snapshots that are not loaded yet."""
 
@@ -130,11 +131,21 @@ class SpaceReclaimer:
         """What the contents of all shards take in memory."""
         return self._census.contents_bytes
 
+    @property
+    def unsaved_bytes(self) -> int:
+        """Contents that have to leave the memory, and wait for their checkpoints.
+
+        Entries for many shards can arrive faster than those are made, so these bytes count as a lag of the disk. That
+        lag ends without any further entry.
+        """
+        return self._unsaved_bytes if self._to_trim else 0
+
     def _release_contents(self, release_bytes: int) -> None:
         """Releases contents from memory, those of the largest shards first.
 
         Contents that no checkpoint has yet cannot be released, so checkpoints are made.
         """
+        self._unsaved_bytes = 0
         if not release_bytes:
             while self._limited:
                 self._limited.popitem()[1].contents_bytes_max = CONTENT_BYTES_MAX
@@ -150,6 +161,7 @@ class SpaceReclaimer:
                 self._pending.touch(replica)
                 if replica.machine.contents_bytes > share and replica.has_contents_to_save:
                     self._to_trim[shard] = replica
+                    self._unsaved_bytes += replica.machine.contents_bytes - share
 
     def _free_garbage(self) -> None:
         """Frees memory that purges left, also of queues that nobody uses at present."""

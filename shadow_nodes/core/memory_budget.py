@@ -24,6 +24,8 @@ UNWRITTEN_BYTES_MIN = 32 * MIB
 """So many bytes of entries may always wait for the disk; more if there is memory to spare."""
 UNWRITTEN_FACTOR = 4
 """An entry is in memory as it came, and decoded. So is the batch that is being written."""
+UNMEASURED_FACTOR = 16
+"""A frame's text may take six times its bytes: one emoji makes Python use four for each character."""
 UNMEASURED_BYTES_MIN = 4 * MIB
 """So many bytes may always arrive between two measurements."""
 SMALL_APPEND_BYTES_MAX = 16 * KIB
@@ -44,7 +46,7 @@ class MemoryBudget(NamedTuple):
 
     def may_have_ended(self, received_bytes: int) -> bool:
         """Whether to measure again, after so many bytes of frames. A fast link fills the reserve between two timers."""
-        return self.has_room and received_bytes > max(UNMEASURED_BYTES_MIN, self.spare_bytes // UNWRITTEN_FACTOR)
+        return received_bytes > max(UNMEASURED_BYTES_MIN, self.spare_bytes // UNMEASURED_FACTOR)
 
     def has_room_for_entries(self, size_bytes: int, unwritten_bytes: int) -> bool:
         """``unwritten_bytes``: of the entries that wait for the disk already."""

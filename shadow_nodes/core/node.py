@@ -308,7 +308,7 @@ class NodeCore:
         write_stalled = self.out_of_room or (self._writing_ms or 0) >= NO_PROGRESS_MS
         faults = Faults(write_stalled, tuple(self.census.quarantined[:TROUBLED_SHARDS_MAX]))
         reports = self._links.exchange_reports(link, message.etcd_report)
-        load, unwritten = self.room.load, self.traffic.unwritten_bytes(link)
+        load, unwritten = self.room.load, self.traffic.unwritten_bytes(link) + self.room.unsaved_bytes
         pong = Pong(message.sent_at, now.clock_ms, load, identity.age, identity.written_ms, faults, reports, unwritten)
         if self.checked.damage:
             pong = replace(pong, damaged=self.repairs.lacking_peers(now))

@@ -47,6 +47,8 @@ PULLS_MAX = 4
 LOG_REQUEST_BYTES = 32 * MIB
 """The link idles for a round trip between two requests, and a copy has to outrun the live traffic."""
 CONNECT_SECONDS_MAX = 5.0
+CHECKPOINT_POLL_SECONDS = 0.01
+"""A copy looks this often whether the contents that it has brought may leave the memory."""
 STALL_SECONDS_MAX = 15.0
 """A copy fails if its source sends nothing for this long."""
 WANTED_POLL_SECONDS = 0.1
@@ -214,6 +216,8 @@ class CatchUp:
                 return
             after_seq = entries[-1].seq
             await asyncio.sleep(0)
+            while self._driver.core.room.unsaved_bytes:  # noqa: ASYNC110 - the core has no events
+                await asyncio.sleep(CHECKPOINT_POLL_SECONDS)
             await self._driver.write_finished()
 
     async def _take_snapshot(self, pull: Pull, stream: aiohttp.StreamReader) -> str:

@@ -9,7 +9,7 @@ from shadow_nodes.core.memory_budget import MemoryBudget, even_share, needed_byt
 from shadow_nodes.core.node import NodeCore
 from shadowq.protocol.commands import Purge, Receive
 from shadowq.protocol.limits import CONTENT_BYTES_MAX
-from shadowq.protocol.node_messages import Learn, Load, NoRoom
+from shadowq.protocol.node_messages import Learn, Load, NoRoom, Ping
 from tests.unit.shadow_nodes.core.test_disk_nearly_full import BODY, NOW, OTHER, SHARD, TOKEN, Node
 
 SCARCE = MemoryBudget(scarce=True, release_bytes=1 << 40)
@@ -100,3 +100,18 @@ def test_snapshots_share_the_memory_that_is_left() -> None:
     assert node.core.room.reserve_memory(OTHER, 400)
     node.send(10)
     assert node.core.room.reserve_memory(SHARD, 600 + needed_bytes([(5, key, b"") for key in range(10)]))
+
+
+def test_contents_that_wait_for_their_checkpoint_count_as_a_lag_of_the_disk() -> None:
+    node = Node()
+    node.send(10)
+
+    def lag_bytes() -> int:
+        node.core._ping(1, Ping(0), NOW)
+        return node.core.take_sends()[-1][1].unwritten_bytes
+
+    assert lag_bytes() == 0
+    node.core.measured(Load(), SCARCE)
+    assert lag_bytes() == 10 * len(BODY)
+    node.write()
+    assert lag_bytes() == 0, "it ends without a further entry or measurement"
