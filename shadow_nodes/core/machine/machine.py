@@ -66,7 +66,6 @@ from shadowq.protocol.commands import (
     Entry,
     Export,
     Forget,
-    LaneTotals,
     ListBars,
     Note,
     Offer,
@@ -359,7 +358,7 @@ class Machine:
             case Restore():
                 restore(state, command)
             case Seal():
-                state.sealed = True
+                settings_and_upgrade.seal(state)
             case Open() | Note():
                 settings_and_upgrade.note_replica_set(state, command.replica_set, session)
             case Upgrade():
@@ -409,7 +408,7 @@ class Machine:
             has_bars=state.has_bars,
         )
         if outbox.messages and state.version >= versions.OUTBOX_LANES:
-            summary = replace(summary, lanes=LaneTotals(outbox.first, outbox.next, outbox.copied, outbox.copied_bytes))
+            summary = replace(summary, lanes=outbox.totals())
         if state.task_mode:
             summary = timers.with_tasks(state, summary, now_ms)
         if state.queue.layout:

@@ -22,7 +22,17 @@ from shadow_nodes.core.machine.idempotency.session_results import with_contents
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks.task_index import FORMER_TREES, Group, Task
 from shadowq.protocol import versions
-from shadowq.protocol.commands import Batch, Content, Exported, OutboxMessage, Received, Result, Settings, Statuses
+from shadowq.protocol.commands import (
+    Batch,
+    Content,
+    Exported,
+    OutboxMessage,
+    Received,
+    Recipient,
+    Result,
+    Settings,
+    Statuses,
+)
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Position
 from shadowq.protocol.tasks import Status, TaskOptions
@@ -32,7 +42,15 @@ CONTENT_BYTES_READ_MAX = 64 * MIB
 """The node does nothing else while it computes a digest, and a whole queue could take minutes."""
 INDEX_ITEMS_READ_MAX = 2_000
 """Of each tree."""
-_FIELDS_OF_VERSION_5: dict[type, int] = {Group: 8, OutboxMessage: 13, Task: 26}
+_FIELDS_OF_VERSION_5: dict[type, int] = {
+    Content: 8,
+    Group: 8,
+    OutboxMessage: 13,
+    Received: 11,
+    Recipient: 3,
+    Task: 26,
+    TaskOptions: 11,
+}
 _FIELDS_OF_VERSION_4: dict[type, int] = _FIELDS_OF_VERSION_5 | {
     Content: 8,
     OutboxMessage: 10,

@@ -194,7 +194,7 @@ def accept(state: State, command: Accept, session: int, counter: int) -> int:
         sent_ms = now_ms if fifo or message.redriven else message.sent_ms + message.paused_ms - ahead_ms
         if state.version >= versions.SHARD_TIME:
             sent_ms = min(sent_ms, now_ms)
-        source = "" if message.redriven else message.source
+        source = "" if message.redriven and not message.copy else message.source
         past = None
         if state.version >= versions.DEAD_LETTER_HISTORY and message.receives and not message.redriven:
             past = Past(message.receives, message.first_received_ms - ahead_ms, message.sent_ms - ahead_ms)

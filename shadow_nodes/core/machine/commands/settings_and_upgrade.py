@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from shadow_nodes.core.machine import pauses, retention_and_purge
+from shadow_nodes.core.machine import fan_out, pauses, retention_and_purge
 from shadow_nodes.core.machine.diagnostics.late_deletes import LateDeletes
 from shadow_nodes.core.machine.idempotency import retries
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import priority_lanes
 from shadowq.protocol import versions
-from shadowq.protocol.commands import Configure, Recipient, ReplicaSet, Settle, Upgrade
+from shadowq.protocol.commands import NO_END, OUTSIDE, Configure, ReplicaSet, Settle, Upgrade
 from shadowq.protocol.errors import UnreadableError
 from shadowq.protocol.recovery import was_recovered
 
@@ -115,11 +115,18 @@ def settle(state: State, command: Settle) -> None:
                 outbox.put_again(message, state.settings.fifo, target=command.instead)
             for one in message.recipients:
                 if one.queue == missing and one.fallback:
-                    outbox.put_again(message, fifo=False, recipients=(Recipient(one.fallback, one.subscription),))
+                    fan_out.pass_to_fallback(state, message, one)
     for group_id in outbox.settle(command.lanes or dict.fromkeys(outbox.lanes, command.through)):
         outbox_changed(state, group_id)
     if state.version >= versions.RISING_NUMBERS:
         state.outbox.skip_to(state.unused_number)
+
+
+def seal(state: State) -> None:
+    """The deletion waits for an empty outbox, and no bridge can fetch its batch any more."""
+    state.sealed = True
+    if state.version >= versions.KEPT_COPIES:
+        settle(state, Settle(0, lanes={OUTSIDE: NO_END}))
 
 
 def outbox_changed(state: State, group_id: str) -> None:
