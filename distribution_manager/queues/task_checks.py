@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 
+from msgspec.structs import replace
+
 from distribution_manager.access.access_control import AccessControl
 from distribution_manager.access.principals import Principal
 from distribution_manager.core.cluster.records import QueueMetadata
@@ -66,8 +68,11 @@ class TaskChecks:
         if content.task is not None:
             if version < versions.TASKS:
                 raise invalid_option(content, "", NEEDS_UPGRADE)
-            if content.task.reply_to and not await self._open(content.task.reply_to, "SendMessage", asker):
-                raise invalid_option(content, "reply-to", "Must be the name, URL or ARN of a queue that exists.")
+            if content.task.reply_to:
+                if not (reply := await self._open(content.task.reply_to, "SendMessage", asker)):
+                    raise invalid_option(content, "reply-to", "Must be the name, URL or ARN of a queue that exists.")
+                if version >= versions.BOUND_CONSENT:
+                    content = replace(content, task=replace(content.task, reply_owner=reply.creator or asker[0].arn))
         return content
 
     async def attributes(
@@ -96,9 +101,9 @@ class TaskChecks:
         if any(map(is_task_attribute, attributes)):
             check_combination(queue_name, attributes, self._driver.now().clock_ms, self._driver.cluster.version)
 
-    async def _open(self, name: str, action: str, asker: Asker | None) -> bool:
-        """Returns whether the queue exists."""
+    async def _open(self, name: str, action: str, asker: Asker | None) -> QueueMetadata | None:
+        """Returns the queue, if it exists."""
         queue = await self._find_queue(name)
         if asker is not None:
             self._access.check(asker[0], action, name, queue, asker[1])
-        return queue is not None
+        return queue
