@@ -22,6 +22,7 @@ from distribution_manager.core.queue_config.queue_attributes import (
     redrive_policy,
     region_names,
 )
+from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.queues.errors import (
     InvalidAttributeError,
@@ -153,6 +154,13 @@ class QueueFinder(ShardCalls):
             and (redrive := redrive_policy(text))
             and redrive[0] == name
         ]
+
+    def dead_letter_subscribers(self, name: str) -> list[QueueMetadata]:
+        """The queues whose subscriptions have the dead-letter queue of this name."""
+        held = (one for topic in self.list_queues() for one in subscriptions_of(topic.attributes))
+        return list(
+            filter(None, map(self._directory.queue, sorted({one.queue for one in held if one.fallback == name})))
+        )
 
     def regions(self) -> list[str]:
         """The regions that have nodes, by name. Empty while this manager knows of no node."""
