@@ -43,7 +43,8 @@ def renamed(queue: QueueMetadata, names: Mapping[str, str]) -> QueueMetadata:
     changes[COPY_TO] = msgspec.json.encode(kept).decode() if any(kept.values()) else ",".join(kept)
     if not kept:
         changes[KEEP_ORIGINALS] = ""
-    return replace(_changed(queue, changes), name=names[queue.name])
+    closed_to = tuple(names.get(one, one) for one in queue.closed_to)
+    return replace(_changed(queue, changes), name=names[queue.name], closed_to=closed_to)
 
 
 def _with_new_arns(policy: str, names: Mapping[str, str]) -> str:
