@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 
 from distribution_manager.core.events import (
+    CopiesUndeliverable,
     EtcdSplitChanged,
     Event,
     LayoutChanged,
@@ -61,6 +62,9 @@ def log_event(event: Event, key_prefix: str) -> None:  # noqa: PLR0912 (one case
             log.info("no longer owns a shard", extra={"shard": shard, "epoch": record.epoch})
         case PrimaryMove() | ReplicaMove():
             _log_move(event)
+        case CopiesUndeliverable(source, target, count, reason):
+            text = "%d message(s) of %s not delivered to %s, but dropped, or dead-lettered by their subscription: %s"
+            log.warning(text, count, source, target, reason)
         case StoreSetBack(node, newest_ms, until_ms):
             text = (
                 "the store of node %s was rolled back to an older state: it lacks what was written from %s to about "

@@ -170,6 +170,8 @@ class Manager:
         self.queues.consumers.window_s = config.consumer_window_s
         self._core.env.on_dead_letters = self.queues.consumers.count_dead_letters
         self.metrics = Metrics(self.driver)
+        text = "Copies and completion events that their queue did not get: the log says why"
+        self.metrics.add_counter("shadowq_undeliverable_copies", text, lambda: self._core.env.undeliverable_copies)
         stale_names = lambda: resolver.stale + self.coordination.resolver.stale  # noqa: E731 - as short as it can be
         self.metrics.add_gauge("shadowq_dns_stale", "DNS records in use past their TTL", stale_names)
         self.metrics.add_gauge("shadowq_etcd_up", "1: etcd is reachable", lambda: self.coordination.healthy)

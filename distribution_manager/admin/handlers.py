@@ -13,6 +13,7 @@ from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
 from distribution_manager.core.queue_config.task_attributes import COPY_TO, subscribers_of
 from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
 from distribution_manager.driver import ManagerDriver
+from distribution_manager.queues.consent import targets_in
 from distribution_manager.queues.publishing import is_shut_out
 from distribution_manager.queues.service import QueueService
 from shadowq.admin.route import Request
@@ -62,9 +63,12 @@ class Handlers:
         absent = (one.queue for one in subscribers if one.queue not in self._core.directory.queue_ids)
         return [name for name in absent if not self._core.cleanup.unlisted.is_left_out(name)]  # Their copies wait.
 
-    def _denying_subscribers(self, topic: QueueMetadata) -> list[str]:
-        subscriptions = subscriptions_of(topic.attributes)
-        return [one.queue for one in subscriptions if is_shut_out(self._queues, topic.name, one.queue, one.consent)]
+    def _denying_subscribers(self, source: QueueMetadata) -> list[str]:
+        """The targets that its messages may not enter, by their policies or their creators."""
+        subscriptions = subscriptions_of(source.attributes)
+        names = {one.queue for one in subscriptions if is_shut_out(self._queues, source.name, one.queue, one.consent)}
+        targets = self._existing(targets_in(source.attributes))
+        return sorted(names | {one.name for one in targets if source.name in one.closed_to})
 
     def _topic_places(self) -> slice:
         """Where the topics are in the cache's sorted names."""

@@ -21,7 +21,7 @@ from distribution_manager.core.cluster.records import ManagerProcess, ShardRecor
 from distribution_manager.core.cluster.takeover_backoff import TakeoverBackoff
 from distribution_manager.core.cluster.transactions import Outcome, Transaction
 from distribution_manager.core.commit_notices import CommitNotices
-from distribution_manager.core.events import Event, OwnerEvent
+from distribution_manager.core.events import CopiesUndeliverable, Event, OwnerEvent
 from distribution_manager.core.idleness import Idleness
 from distribution_manager.core.limits import TIMEOUT_ROUND_TRIPS
 from distribution_manager.core.metadata.etcd_cache import Directory
@@ -142,6 +142,7 @@ class Environment:
         """Called for every committed entry, for metrics: how many operations, and how long its quorum took."""
         self.on_dead_letters: Callable[[str, int], None] = lambda queue_id, count: None
         """Called when dead letters of a queue have arrived in their dead-letter queue."""
+        self.undeliverable_copies = 0
         self.on_traced: Callable[[ShardKey, Token, int, str], None] = lambda shard, token, seq, trace: None
         """Called when a traced operation is put into an entry."""
         self._unix_offset_ms = 0
@@ -157,6 +158,10 @@ class Environment:
 
     def log(self, event: Event) -> None:
         self.work.events.append(event)
+
+    def note_undeliverable(self, event: CopiesUndeliverable) -> None:
+        self.undeliverable_copies += event.count
+        self.log(event)
 
     def send_to_manager(self, way: str | NodeRoute, message: ManagerMessage) -> None:
         if isinstance(way, str):

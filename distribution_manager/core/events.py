@@ -116,6 +116,15 @@ class ReadabilityChanged(msgspec.Struct, frozen=True):
     found: Unreadable | None
 
 
+class CopiesUndeliverable(msgspec.Struct, frozen=True):
+    """Copies or completion events go to their subscription's dead-letter queue if there is one, and else nowhere."""
+
+    source: str
+    target: str
+    count: int
+    reason: str
+
+
 class ReplicaForgot(msgspec.Struct, frozen=True):
     """The node's store holds less of the shard than it has confirmed: it was set back to an older state."""
 
@@ -188,6 +197,7 @@ OwnerEvent = (
 """Reported by a shard's owner: the core acts on them at the end of the turn."""
 Event = (
     OwnerEvent
+    | CopiesUndeliverable
     | ReplicasMissing
     | PrimaryMove
     | ReplicaMove

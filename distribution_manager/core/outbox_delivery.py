@@ -4,7 +4,7 @@ Model: the queue's state machine puts the message into its outbox, which is repl
 manager sends it to the target queue as an Accept operation. When that is committed, a Settle operation removes it from
 the outbox. Whatever is interrupted is repeated. Since version 5 each target has a lane, and waits for no other.
 If the target was deleted, a Settle gives its messages another one (``_target_instead``). Copies go to their fallbacks,
-or are dropped.
+or are dropped. A target that is closed to them (queues/consent.py) counts as deleted.
 Invariant: each message arrives exactly once, because the target accepts each number of an outbox only once, and a new
 target is in the log before anything is sent to it. But a queue that is deleted forgets what it has accepted: a message
 that it took just before, and that is not settled yet, also goes to the new target.
@@ -12,17 +12,24 @@ that it took just before, and that is not settled yet, also goes to the new targ
 
 from __future__ import annotations
 
+from contextlib import suppress
 from itertools import takewhile
 
 import msgspec
 
 from distribution_manager.core.cluster.manager_messages import Verdict
-from distribution_manager.core.cluster.records import QueueMetadata, UnreadableValueError, queue_key, reservation_key
+from distribution_manager.core.cluster.records import (
+    QueueMetadata,
+    UnreadableValueError,
+    meta_key,
+    queue_key,
+    reservation_key,
+)
 from distribution_manager.core.cluster.transactions import Outcome, Transaction
 from distribution_manager.core.environment import Environment
-from distribution_manager.core.events import OutboxRead
+from distribution_manager.core.events import CopiesUndeliverable, OutboxRead
 from distribution_manager.core.limits import MESSAGES_PER_ACCEPT_MAX
-from distribution_manager.core.queue_config.queue_attributes import redrive_policy
+from distribution_manager.core.queue_config.queue_attributes import decode_queue, redrive_policy
 from distribution_manager.core.queue_config.shard_layout import places_by_shard
 from distribution_manager.core.queue_config.task_attributes import STATUS_RETENTION
 from distribution_manager.core.recovery.unlisted_queues import UnlistedQueues
@@ -32,6 +39,7 @@ from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard.outbox_lanes import Lane
 from shadowq.protocol import versions
 from shadowq.protocol.commands import OUTSIDE, Accept, Cause, OutboxMessage, Result, Settle, ShardKey, Summary
+from shadowq.protocol.topics import is_topic
 
 
 def deliver(env: Environment, router: Router, unlisted: UnlistedQueues, leader: Leader, read: OutboxRead) -> None:
@@ -63,6 +71,8 @@ class _Delivery:
         self._lane = lanes.setdefault(read.messages[0].target, Lane()) if read.is_lane else leader.housekeeping.lane
         self._targets_left = 0
         self._missing = self._instead = ""
+        self._closed: QueueMetadata | None = None
+        """The target, if it exists, but may not have the run."""
 
     def begin(self, run: list[OutboxMessage], unlisted: UnlistedQueues) -> None:
         parts: dict[tuple[str, bool], list[OutboxMessage]] = {}
@@ -70,6 +80,12 @@ class _Delivery:
             targets = {name: self._env.directory.queue(name) for name in {message.target for message in run}}
         except UnreadableValueError:  # the queue exists, so the messages wait
             return
+        first = targets[run[0].target]
+        if self._read.is_lane and first is not None and (first.creator or first.closed_to):
+            is_closed = self._is_closed(first, run[0])
+            run = list(takewhile(lambda message: self._is_closed(first, message) == is_closed, run))
+            if is_closed:
+                self._closed, targets[first.name] = first, None
         for message in run:
             dropped = message.copy and targets[message.target] is None
             parts.setdefault((message.target, dropped), []).append(_in_unix_time(message, self._leader.unix_offset_ms))
@@ -84,13 +100,21 @@ class _Delivery:
                 # its log cannot have a new target
                 if _may_return_unasked(part, self._source) and not self._env.directory.age_ms:
                     self._send(name, self._source, part)
-            elif instead := _target_instead(part, self._source):
+            elif (instead := _target_instead(part, self._source)) or self._leader.sealed:
                 self._missing, self._instead = name, instead
                 self._confirm_absence(name, unlisted)
 
+    def _is_closed(self, target: QueueMetadata, message: OutboxMessage) -> bool:
+        """A redrive has a consent of its own."""
+        if message.owner:
+            return target.creator not in ("", message.owner)
+        return self._source.name in target.closed_to and (message.copy or not message.redriven)
+
     def _confirm_absence(self, name: str, unlisted: UnlistedQueues) -> None:
-        """By etcd: this manager may not have heard of a new queue yet."""
-        if not unlisted.may_include(name):
+        """By etcd: this manager may not have heard of a new queue, or of a new consent, yet."""
+        if self._closed is not None:
+            self._env.transact(Transaction([], [], [meta_key(self._closed.queue_id)]), self._read_closed)
+        elif not unlisted.may_include(name):
             self._env.transact(Transaction([], [], [queue_key(name), reservation_key(name)]), self._looked_up)
 
     def _send(self, name: str, target: QueueMetadata, run: list[OutboxMessage]) -> None:
@@ -139,16 +163,27 @@ class _Delivery:
             self._lane.accepted[request.shard] = request.command.messages[-1].number, causes
             self._accepted_at += causes
             self._target_done()
+        elif verdict is Verdict.GONE and self._leader.sealed and not is_topic(self._source.name):
+            self._target_done()  # Both queues are being deleted, and each may be waiting for the other.
 
     def _looked_up(self, outcome: Outcome | None) -> None:
         if outcome is not None and not outcome.found:
             self._target_done()
+
+    def _read_closed(self, outcome: Outcome | None) -> None:
+        for key, item in outcome.found.items() if outcome is not None else ():
+            with suppress(UnreadableValueError):
+                if self._is_closed(decode_queue(key, item.value), self._run[0]):
+                    self._target_done()
 
     def _target_done(self) -> None:
         self._targets_left -= 1
         if self._targets_left or self._is_outdated():
             return
         last, causes = self._run[-1], tuple(self._accepted_at)
+        if self._missing and (copies := sum(one.copy and one.target == self._missing for one in self._run)):
+            reason = "it does not exist" if self._closed is None else "its creator had no right to them"
+            self._env.note_undeliverable(CopiesUndeliverable(self._source.name, self._missing, copies, reason))
         if self._read.is_lane:
             settle = Settle(0, causes, self._missing, self._instead, {last.target: last.number})
             self._leader.lane_delivered(settle, self._run, has_more=len(self._run) < len(self._read.messages))
@@ -158,7 +193,7 @@ class _Delivery:
     def _is_outdated(self) -> bool:
         """Whether the missing queue exists by now: a later delivery may be sending the messages there."""
         try:
-            return bool(self._missing) and self._env.directory.queue(self._missing) is not None
+            return bool(self._missing) and self._env.directory.queue(self._missing) not in (None, self._closed)
         except UnreadableValueError:
             return True
 

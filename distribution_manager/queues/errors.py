@@ -117,8 +117,8 @@ class TooManySubscriptionsError(RejectedError):
     """A topic has SUBSCRIPTIONS_MAX at most."""
 
 
-class CopiesWaitError(RejectedError):
-    """The topic cannot be deleted yet: that would lose acknowledged messages."""
+class CopiesWaitError(QueueUnavailableError):
+    """The queue or topic cannot be deleted yet: that would lose acknowledged messages."""
 
 
 class OperationRefusedError(RejectedError):

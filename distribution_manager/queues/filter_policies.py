@@ -3,8 +3,8 @@
 Model: a message is a tree of fields, and a field is a set of values. Arrays dissolve, so the objects in one share their
 fields, and the key "a.b" stands for "b" in "a". A policy is a list of alternatives, one for each choice among its
 "$or"s. An alternative has a condition for each of its paths, which holds if one of its tests does.
-Invariant: a field is opened and indexed at most once, however many policies ask. Work that grows with the message is
-charged before it is done.
+Invariant: a field is opened and indexed at most once, however many policies ask. Apart from parsing, work that grows
+with the message is charged before it is done.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from shadowq.text.quoting import excerpt
 POLICY_BYTES_MAX, KEYS_MAX, COMBINATIONS_MAX = 256 * 1024, 5, 150
 NUMERIC_MAX, WILDCARDS_MAX, WILDCARD_POINTS_MAX = 10**9, 3, 100
 STEPS_MAX = 2_000_000
-"""For the messages of one call and all policies together. A step takes about 25 ns."""
+"""For the messages of one call and all policies together. Their shares may add as many. A step takes about 25 ns."""
 _VALUE_STEPS, _TEST_STEPS = 8, 25
 """What it costs to file a value in a field or an index, and to call a test."""
 
@@ -49,14 +49,19 @@ class FilterPolicyError(RejectedError):
 
 class Budget:
     steps = 0
+    _steps_max = STEPS_MAX
+
+    def grant_share(self, policies: int) -> None:
+        """The next policy may take what the others have left, and at least an equal share."""
+        self._steps_max = max(STEPS_MAX, self.steps + STEPS_MAX // policies)
 
     def spend(self, steps: int) -> None:
-        self.steps += steps
-        if self.steps > STEPS_MAX:
+        if self.steps + steps > self._steps_max:
             raise InvalidMessageError(
                 f"Matching this request against the topic's filter policies takes more than {STEPS_MAX} steps. "
                 "Publish smaller batches, put fewer values into the fields that they name, or use fewer wildcards."
             )
+        self.steps += steps
 
 
 class _Field:
@@ -127,6 +132,7 @@ class Candidate:
 
     def __init__(self, body: str, attributes: list[Attribute], budget: Budget | None = None) -> None:
         self._body, self._attributes, self._budget = body, attributes, budget or Budget()
+        self._parsed: dict[str, list[Any] | str] = {}
 
     @cached_property
     def body(self) -> _Field | None:
@@ -150,16 +156,19 @@ class Candidate:
         return _Field([found], self._budget) if found else None
 
     def _parse(self, text: str, what: str) -> list[Any]:
-        """The one value of the text, or none if it is not JSON."""
-        self._budget.spend(len(text) // 2 + 4 * (text.count("[") + text.count("{")))
-        try:
-            return [_decode(text)]
-        except json.JSONDecodeError:
-            return []
-        except RecursionError:
-            raise InvalidMessageError(f"The message's {what} is nested too deeply for a filter policy.") from None
-        except ValueError:
-            raise InvalidMessageError(f"The message's {what} has a number too long for a filter policy.") from None
+        """The one value of the text, or none if it is not JSON. All policies need it, so none is charged for it."""
+        if text not in self._parsed:
+            try:
+                self._parsed[text] = [_decode(text)]
+            except json.JSONDecodeError:
+                self._parsed[text] = []
+            except RecursionError:
+                self._parsed[text] = "is nested too deeply"
+            except ValueError:
+                self._parsed[text] = "has a number too long"
+        if isinstance(found := self._parsed[text], str):
+            raise InvalidMessageError(f"The message's {what} {found} for a filter policy.")
+        return found
 
 
 def _no_constant(name: str) -> NoReturn:

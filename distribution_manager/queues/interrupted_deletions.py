@@ -2,7 +2,7 @@
 
 Model: DeleteQueue first seals the queue's shards, and nothing else seals a shard. Then it takes the queue out of etcd.
 If the client gives up or the manager dies in between, the queue refuses everything, and its name cannot be used again.
-The manager that owns a sealed shard notices that, and deletes the queue. A topic first delivers its copies.
+The manager that owns a sealed shard notices that, and deletes the queue. It first delivers its outbox.
 """
 
 from __future__ import annotations

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from msgspec.structs import astuple, replace
 
 from distribution_manager.core.cluster.records import QueueMetadata
+from distribution_manager.core.events import CopiesUndeliverable
 from distribution_manager.core.queue_config.topic_attributes import Consent, Subscription, subscriptions_of
 from distribution_manager.queues.errors import InvalidMessageError, NoSuchQueueError, QueueUnavailableError
 from distribution_manager.queues.filter_policies import Budget, Candidate, FilterPolicy, read_filter_policy
@@ -22,6 +23,7 @@ from distribution_manager.queues.message_validation import unpack_attributes
 from distribution_manager.queues.retry_headers import Invocation
 from distribution_manager.queues.service import QueueService
 from distribution_manager.queues.task_checks import Asker
+from shadowq.protocol import versions
 from shadowq.protocol.commands import Content, Heading, Published, Recipient
 
 CHOICES_MAX = 8
@@ -35,12 +37,6 @@ class _Route(NamedTuple):
     subscription: Subscription
     recipient: Recipient
     filter_policy: FilterPolicy | None
-
-    def wants(self, candidate: Candidate) -> bool:
-        try:
-            return self.filter_policy is None or self.filter_policy.matches(candidate)
-        except InvalidMessageError as error:
-            raise InvalidMessageError(f"{error} Matching stopped at subscription {self.subscription.id}.") from None
 
 
 class _Audience(NamedTuple):
@@ -63,7 +59,7 @@ class Publisher:
     ) -> SendOutcomes:
         """One outcome for each message. The front end has checked the messages, and has set their ``sender_id``.
 
-        Raises InvalidMessageError if the filters would take too many steps, and the errors of ``QueueService.send``.
+        Raises the errors of ``QueueService.send``. Before version 6, a filter that cannot decide fails the call.
         """
         queues, (principal, conditions) = self._queues, asker
         charge(principal, [content for content, _ in messages])
@@ -73,13 +69,18 @@ class Publisher:
         for _ in range(CHOICES_MAX):
             if audience.topic is not topic:  # its policy may differ, too
                 queues.access.check(principal, "Publish", topic.name, audience.topic, conditions)
+            addressed, refused = self._address(audience, messages)
             try:
-                outcome = await queues.publish(audience.topic, self._address(audience, messages), principal, invocation)
+                outcome = await queues.publish(audience.topic, addressed, principal, invocation)
             except NoSuchQueueError:
                 successor = await queues.successor(audience.topic)
                 audience = self._learn(successor, successor)
                 continue
             if not isinstance(outcome, QueueMetadata):
+                for one in refused:
+                    queues.driver.core.env.note_undeliverable(
+                        CopiesUndeliverable(topic.name, one.queue, 1, one.refusal)
+                    )
                 return outcome
             audience = self._learn(audience.listed, outcome)
         raise QueueUnavailableError("The topic's subscriptions keep changing; retry the request.")
@@ -101,25 +102,49 @@ class Publisher:
         audience = self._audiences[listed.queue_id] = _Audience(listed, topic, routes)
         return audience
 
-    def _address(self, audience: _Audience, messages: Sequence[Publication]) -> list[Published]:
-        name = audience.topic.name
-        routes = list(self._open_routes(name, audience.routes)) if self._queues.access.enforced else audience.routes
-        arn, addressed, budget = self._queues.access.topic_arn(name), [], Budget()
-        for content, subject in messages:
-            candidate = Candidate(content.body, unpack_attributes(content.attributes), budget)
-            recipients = tuple(one.recipient for one in routes if one.wants(candidate))
-            addressed.append(Published(*astuple(content), recipients=recipients, heading=Heading(arn, subject)))
-        return addressed
+    def _address(self, audience: _Audience, messages: Sequence[Publication]) -> tuple[list[Published], list[Recipient]]:
+        """Also returns the recipients that have refusals, with or without a fallback.
 
-    def _open_routes(self, topic_name: str, routes: list[_Route]) -> Iterator[_Route]:
+        Each filter has its share of the steps, whatever the others have taken.
+        """
+        name, budget = audience.topic.name, Budget()
+        routes = self._checked_routes(name, audience.routes) if self._queues.access.enforced else audience.routes
+        candidates = [Candidate(one.body, unpack_attributes(one.attributes), budget) for one, _ in messages]
+        filters = sum(one.filter_policy is not None for one in audience.routes)
+        diverts = self._queues.driver.cluster.version >= versions.KEPT_COPIES
+        chosen: list[list[Recipient]] = [[] for _ in messages]
+        refused: list[Recipient] = []
         for route in routes:
-            one = route.subscription
+            if route.filter_policy is not None:
+                budget.grant_share(filters)
+            for candidate, recipients in zip(candidates, chosen, strict=True):
+                recipient = route.recipient
+                try:
+                    if route.filter_policy is not None and not route.filter_policy.matches(candidate):
+                        continue
+                except InvalidMessageError as error:
+                    if not diverts:
+                        text = f"{error} Matching stopped at subscription {route.subscription.id}."
+                        raise InvalidMessageError(text) from None
+                    recipient = replace(recipient, refusal=f"its filter policy could not decide. {error}")
+                if recipient.refusal:
+                    refused.append(recipient)
+                if not recipient.refusal or (diverts and recipient.fallback):
+                    recipients.append(recipient)
+        arn = self._queues.access.topic_arn(name)
+        return [
+            Published(*astuple(content), recipients=tuple(recipients), heading=Heading(arn, subject))
+            for (content, subject), recipients in zip(messages, chosen, strict=True)
+        ], refused
+
+    def _checked_routes(self, topic_name: str, routes: list[_Route]) -> Iterator[_Route]:
+        for route in routes:
+            one, recipient = route.subscription, route.recipient
             if is_shut_out(self._queues, topic_name, one.queue, one.consent):
-                continue
+                recipient = replace(recipient, refusal="its queue's policy does not allow the topic")
             if one.fallback and is_shut_out(self._queues, topic_name, one.fallback, one.fallback_consent):
-                yield route._replace(recipient=replace(route.recipient, fallback=""))
-            else:
-                yield route
+                recipient = replace(recipient, fallback="")
+            yield route if recipient is route.recipient else route._replace(recipient=recipient)
 
 
 def is_shut_out(queues: QueueService, topic_name: str, name: str, consent: Consent) -> bool:

@@ -16,6 +16,8 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from uuid import UUID
 
+from msgspec.structs import replace
+
 from distribution_manager.access.policy_conditions import PolicyError
 from distribution_manager.access.principals import INTERNAL, Principal
 from distribution_manager.core.cluster.records import QueueMetadata, shard_record_key
@@ -35,6 +37,7 @@ from distribution_manager.core.queue_config.queue_attributes import (
 )
 from distribution_manager.core.queue_config.schedule_attributes import schedules_of
 from distribution_manager.core.queue_config.shard_layout import SHARD_ATTRIBUTES, conflict
+from distribution_manager.core.queue_config.task_attributes import COPY_TO
 from distribution_manager.queues.attribute_validation import (
     PLACES,
     check_attributes,
@@ -43,6 +46,7 @@ from distribution_manager.queues.attribute_validation import (
     check_throughput,
     implied_by,
 )
+from distribution_manager.queues.consent import as_created_by, targets_in
 from distribution_manager.queues.errors import (
     CopiesWaitError,
     InvalidAttributeError,
@@ -70,12 +74,12 @@ from distribution_manager.queues.tags import (
 from distribution_manager.queues.task_checks import Asker
 from distribution_manager.queues.text_validation import is_queue_name
 from shadowq.protocol import versions
-from shadowq.protocol.commands import FIRST_ATTEMPT, Seal
+from shadowq.protocol.commands import FIRST_ATTEMPT, Seal, ShardKey
 from shadowq.protocol.topics import is_topic
 from shadowq.telemetry.logs import audit_log
 
 DELIVERY_WAIT_S, DELIVERY_LOOKS_MAX = 0.1, 30
-"""Before a topic is deleted, its outbox is looked at so many times, with this pause."""
+"""Before a queue is deleted, its outbox is looked at so many times, with this pause."""
 
 
 class QueueService(MessageCalls):
@@ -134,6 +138,8 @@ class QueueService(MessageCalls):
             shadow_factor=factor,
             shadow_factor_grows=shadow_factor is None and self._cluster.version >= versions.GROWING_SHADOW_FACTOR,
         )
+        if asker and self.access.enforced and not is_topic(name) and self._cluster.version >= versions.BOUND_CONSENT:
+            wanted = as_created_by(asker, wanted, self._directory.queues.values(), self.access)
         check_growth(None, wanted)
         await self._task_checks.attributes(name, {}, wanted_attributes, asker)
         await self._check_dead_letter_queue(name, wanted_attributes.get("RedrivePolicy", ""))
@@ -165,6 +171,8 @@ class QueueService(MessageCalls):
                 await self._record_unchanged(invocation)
         elif owner == self._cluster.me:
             self.driver.lock_granted(wanted.home, created.record.token)
+        if created.record is not None:
+            await self.renew_consent(name, targets_in(wanted_attributes))
         if others or schedules_of(wanted_attributes):  # a shard gets its owner and its log at its first use
             await self.summarize_all(created.metadata)
         return created.metadata
@@ -292,7 +300,19 @@ class QueueService(MessageCalls):
         if changes or factor is not None:
             commands = configure_commands(after, self._cluster.version)
             await together(self.execute(after, shard, one, principal) for shard, one in commands.items())
+        await self.renew_consent(queue.name, targets_in(changes))
         return after
+
+    async def renew_consent(self, source: str, targets: Iterable[str]) -> None:
+        """Opens these queues to the source. Somebody who has the rights has just pointed it at them."""
+
+        def opened(record: QueueMetadata) -> QueueMetadata:
+            return replace(record, closed_to=tuple(one for one in record.closed_to if one != source))
+
+        for name in targets:
+            with suppress(NoSuchQueueError):
+                if (target := self._known_queue(name)) is not None and source in target.closed_to:
+                    await self.edit_record(target, opened)
 
     async def edit_record(self, queue: QueueMetadata, edit: Callable[[QueueMetadata], QueueMetadata]) -> None:
         """Replaces the record with what ``edit`` makes of its newest version. In force when this returns.
@@ -339,9 +359,10 @@ class QueueService(MessageCalls):
     ) -> None:
         """Seals the queue's shards, which then refuse everything, and takes the queue out of etcd.
 
-        A shard without a quorum cannot be sealed, and is deleted all the same. If another manager can still reach
-        one, it serves until it hears from etcd. A topic is deleted only once it is sealed and has delivered all its
-        copies. Otherwise this raises CopiesWaitError, and interrupted_deletions.py finishes the deletion later.
+        It leaves etcd only once its outboxes are empty. Otherwise this raises CopiesWaitError, and if it is sealed by
+        then, interrupted_deletions.py finishes the deletion later.
+        A shard without a quorum cannot be sealed. Unless it makes copies, it is deleted all the same. If another
+        manager can still reach one, it serves until it hears from etcd.
         """
         if outdated := self.driver.outdated_etcd:
             raise QueueUnavailableError(outdated)
@@ -349,14 +370,15 @@ class QueueService(MessageCalls):
             self._directory.check(shard_record_key(shard))  # begin no deletion that cannot be finished
         if await self._bind(queue, invocation):
             return  # this may be a new queue of the same name
-        if is_topic(queue.name):
-            await self._seal_topic(queue, principal)
-        else:
-            with suppress(NoQuorumError):
-                await self.execute(queue, queue.home, Seal(), principal)
-                await self._seal_further_shards(queue, principal)  # at once: etcd may be down
-                queue = await self.read_again(queue)  # from now on, no other shard is opened
-                await self._seal_further_shards(queue, principal)
+        delivers = is_topic(queue.name) or self._cluster.version >= versions.KEPT_COPIES
+        needs_quorum = delivers and (is_topic(queue.name) or COPY_TO in queue.attributes)
+        tolerated = () if needs_quorum else (NoQuorumError,)
+        for shard in queue.live_shards if delivers else ():
+            if needs_quorum or not self.driver.is_unavailable(shard):
+                with suppress(*tolerated):
+                    await self._await_outbox(queue, shard)
+        with suppress(*tolerated):
+            await self._seal(queue, principal, delivers=delivers)
         now_ms = self.driver.now().clock_ms
         attempts = 0
 
@@ -373,20 +395,45 @@ class QueueService(MessageCalls):
                 raise
             # an earlier attempt, whose outcome was unknown, has deleted it
 
-    async def _seal_topic(self, topic: QueueMetadata, principal: Principal) -> None:
-        """A sealed shard answers nothing but another Seal. For a topic, that answer has a summary."""
+    async def _await_outbox(self, queue: QueueMetadata, shard: ShardKey) -> None:
+        """Waits for what is in the outbox now. So a queue with a stuck target is not sealed, and stays usable.
+
+        Messages for a bridge, or for a dead-letter queue that cannot have them, are deleted with the queue's others.
+        """
+        with suppress(NoSuchQueueError):  # An earlier call has sealed it.
+            before = waiting = (await self.summarize(queue, shard)).lanes
+            for _ in range(DELIVERY_LOOKS_MAX):
+                if before is None or waiting is None or waiting.first >= before.next:
+                    return
+                target = self._directory.queue(waiting.first_target)
+                if waiting.first_target and (target is None or queue.name in target.closed_to):
+                    return
+                await asyncio.sleep(DELIVERY_WAIT_S)
+                waiting = (await self.summarize(queue, shard)).lanes
+            raise CopiesWaitError(
+                "Its copies, dead letters or completion events have not reached all their queues yet. Repair the "
+                "queues that shadowq doctor names, or delete them to discard those messages."
+            )
+
+    async def _seal(self, queue: QueueMetadata, principal: Principal, *, delivers: bool) -> None:
+        """A sealed shard answers nothing but another Seal. That answer has a summary."""
+
+        async def is_empty(shard: ShardKey) -> bool:
+            answer = await self.driver.submit(shard, Seal(), principal.access_key_id)
+            self._result(answer, queue)
+            return not delivers or (answer.summary is not None and not answer.summary.outbox)
+
+        async def further_are_empty(record: QueueMetadata) -> list[bool]:
+            """A shard whose record a restored etcd has lost gets no owner once the home shard is sealed."""
+            return await together(is_empty(one) for one in record.live_shards[1:] if one in self._directory.shards)
+
         for _ in range(DELIVERY_LOOKS_MAX):
-            answer = await self.driver.submit(topic.home, Seal(), principal.access_key_id)
-            self._result(answer, topic)
-            if answer.summary is not None and not answer.summary.outbox:
+            home_is_empty = await is_empty(queue.home)
+            await further_are_empty(queue)  # at once: etcd may be down
+            if home_is_empty and all(await further_are_empty(await self.read_again(queue))):  # no shard opens any more
                 return
             await asyncio.sleep(DELIVERY_WAIT_S)
-        raise CopiesWaitError("The topic takes no more messages, and is deleted once its last copies are delivered.")
-
-    async def _seal_further_shards(self, queue: QueueMetadata, principal: Principal) -> None:
-        """A shard whose record a restored etcd has lost has no owner. It gets none once the home shard is sealed."""
-        shards = [shard for shard in queue.live_shards[1:] if shard in self._directory.shards]
-        await together(self.execute(queue, shard, Seal(), principal) for shard in shards)
+        raise CopiesWaitError("It takes no more messages, and is deleted once it has delivered its last ones.")
 
     # --- redriving: SQS calls it message move tasks ----------------------------------------------------------------
 

@@ -27,7 +27,6 @@ from distribution_manager.core.queue_config.topic_attributes import (
     subscriptions_of,
 )
 from distribution_manager.queues.errors import (
-    CopiesWaitError,
     InvalidAttributeError,
     InvalidQueueNameError,
     InvalidTagError,
@@ -43,7 +42,7 @@ from distribution_manager.queues.message_validation import UNTIL_VERSION_5
 from distribution_manager.queues.publishing import Publisher
 from distribution_manager.queues.record_limits import check_growth
 from distribution_manager.queues.retry_headers import NO_INVOCATION, Invocation
-from distribution_manager.queues.service import DELIVERY_LOOKS_MAX, DELIVERY_WAIT_S, QueueService
+from distribution_manager.queues.service import QueueService
 from distribution_manager.queues.tags import check_tags, is_own_tag
 from distribution_manager.queues.task_checks import Asker
 from distribution_manager.queues.text_validation import is_topic_name
@@ -145,18 +144,7 @@ class TopicService:
         await self._queues.change_queue(topic, asker[0], {}, tags, conditions=asker[1], invocation=invocation)
 
     async def delete(self, topic: QueueMetadata, asker: Asker, invocation: Invocation = NO_INVOCATION) -> None:
-        """Raises CopiesWaitError. A topic that has a stuck subscriber already is not sealed, and so stays usable."""
-        with suppress(NoSuchQueueError):  # An earlier call has sealed it.
-            before = waiting = (await self._queues.summarize(topic, topic.home)).lanes
-            looks = 0
-            while before is not None and waiting is not None and waiting.first < before.next:
-                if (looks := looks + 1) > DELIVERY_LOOKS_MAX:
-                    raise CopiesWaitError(
-                        f"{waiting.copied} messages have not reached all their subscribers yet. Repair the queues that "
-                        "shadowq doctor names, or delete them to discard their copies."
-                    )
-                await asyncio.sleep(DELIVERY_WAIT_S)
-                waiting = (await self._queues.summarize(topic, topic.home)).lanes
+        """Raises CopiesWaitError."""
         await self._queues.delete_queue(topic, asker[0], invocation)
 
     # --- subscriptions ---------------------------------------------------------------------------------------------
@@ -184,7 +172,9 @@ class TopicService:
                 raise TooManySubscriptionsError(f"A topic has at most {SUBSCRIPTIONS_MAX} subscriptions.")
             return _put(attributes, wanted)
 
-        return await self._edit(topic, add)
+        subscription = await self._edit(topic, add)
+        await self._queues.renew_consent(topic.name, [queue, wanted.fallback])
+        return subscription
 
     async def change_subscription(
         self, topic: QueueMetadata, subscription_id: str, given: Mapping[str, Any], asker: Asker
@@ -198,6 +188,7 @@ class TopicService:
             access.check(asker[0], "Subscribe", topic.name, topic, conditions)
         fields = {**given, **await self._fallback_consent(topic, given, asker)}
         await self._edit(topic, lambda held: _put(held, replace(subscription_in(held, subscription_id), **fields)))
+        await self._queues.renew_consent(topic.name, [given.get("fallback", "")])
 
     async def unsubscribe(self, topic: QueueMetadata, subscription_id: str) -> None:
         """It may be gone already. What was published before still reaches the queue."""

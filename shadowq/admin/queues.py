@@ -30,8 +30,8 @@ class QueuesQuery(TypedDict, total=False):
 class QueueSummary(TypedDict):
     """Counts that no owner or replica reports are null. ``dead_letters``: the depth of its dead-letter queue.
 
-    Only a topic has ``subscriptions``, ``missing_subscribers``, and ``denying_subscribers``, whose policies do not
-    allow it. Its ``depth`` counts messages whose copies wait, and ``oldest_s`` is how long its owner has seen the first
+    Only a topic has ``subscriptions``, ``missing_subscribers``, and ``denying_subscribers``, which may not get its
+    messages. Its ``depth`` counts messages whose copies wait, and ``oldest_s`` is how long its owner has seen the first
     of them wait.
     """
 

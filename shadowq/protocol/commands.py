@@ -138,11 +138,13 @@ class Recipient(Value, frozen=True):
     """A queue that gets a copy. ``subscription``: its id, if the copy comes in an envelope (topics.py).
 
     ``fallback``: the queue that gets the copy if this one does not exist.
+    ``refusal``: only in a Publish, since version 6. The copy goes to the fallback at once, for this reason.
     """
 
     queue: str
     subscription: str = ""
     fallback: str = ""
+    refusal: str = ""
 
 
 class Heading(Value, frozen=True):
@@ -192,6 +194,10 @@ class OutboxMessage(Value, frozen=True):
     heading: Heading | None = None
     paused_ms: int = 0
     """Since version 6: so much of the time since ``sent_ms`` does not count against a dead letter's retention."""
+    reason: str = ""
+    """Only in an outbox, since version 6: the copy is a dead letter of the subscriber ``source``, for this reason."""
+    owner: str = ""
+    """Of a completion event, since version 6: see ``TaskOptions.reply_owner``."""
 
     def id_at_target(self, session: int, counter: int, place: int) -> tuple[int, int, int]:
         """Its message id in the target queue, where this operation's Accept has it at index ``place``."""
@@ -869,12 +875,14 @@ class LaneTotals(Value, frozen=True):
     """Of an outbox: the number of its first message, and that of the next one.
 
     ``copied``: how many of its messages wait for subscribers. Each counts once, however many those are.
+    ``first_target``: the target of the first message; "" if that has recipients.
     """
 
     first: int
     next: int
     copied: int
     copied_bytes: int
+    first_target: str = ""
 
 
 class Summary(Value, frozen=True):

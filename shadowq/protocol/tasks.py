@@ -29,6 +29,7 @@ class TaskOptions(Value, frozen=True):
     ``after``: ids or names of messages in the same group. ``reply_to``: a queue's name.
     ``unmet_unix_ms``, since version 5: it has left a queue while it still waited for ``after``. Dependencies that
     failed until this time may yet be redriven.
+    ``reply_owner``, since version 6: the creator of ``reply_to`` at the send, or else the sender.
     """
 
     priority: int = PRIORITY_NORMAL
@@ -42,6 +43,7 @@ class TaskOptions(Value, frozen=True):
     estimate_ms: int = 0
     first_progress: str = ""
     unmet_unix_ms: int = 0
+    reply_owner: str = ""
 
     @property
     def needs_fixed_shard(self) -> bool:
@@ -58,6 +60,7 @@ class TaskOptions(Value, frozen=True):
             reply_to=self.reply_to,
             estimate_ms=self.estimate_ms,
             first_progress=self.first_progress,
+            reply_owner=self.reply_owner,
         )
 
 

@@ -15,10 +15,11 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from shadowq.protocol.commands import Heading, OutboxMessage
+from shadowq.protocol.commands import Content, Heading, OutboxMessage, encode
 from shadowq.protocol.damage import STAND_IN_SENDERS
 from shadowq.protocol.ids import derived_id, message_id
 from shadowq.protocol.limits import KIB, MESSAGE_BYTES_MAX
+from shadowq.protocol.tasks import FAILURE_ATTRIBUTE
 
 TOPIC_PREFIX = "topic:"
 TOPIC_NAME_CHARACTERS_MAX = 256
@@ -52,7 +53,16 @@ def copy_for(target: str, message: OutboxMessage, unix_offset_ms: int) -> Outbox
             content = replace(content, body=body, attributes=b"")
         if heading.sequence_number and not target.endswith(".fifo"):
             content = replace(content, group_id="", deduplication_id="")
+        if message.reason:
+            content = _with_reason(content, message.reason)
     return replace(message, message_id=identity, content=content, target=target, recipients=(), heading=None)
+
+
+def _with_reason(content: Content, reason: str) -> Content:
+    """The attribute has the same form as that of a failed task."""
+    story = msgspec.json.encode({"reason": reason, "failures": []}).decode()
+    attributes = _decode_attributes(content.attributes) if content.attributes else []
+    return replace(content, attributes=encode(sorted([*attributes, (FAILURE_ATTRIBUTE, "String", story)])))
 
 
 def _envelope(message: OutboxMessage, heading: Heading, subscription: str, unix_ms: int) -> str:

@@ -136,8 +136,11 @@ def _subscribers(before: QueueStatus, queue: QueueStatus) -> Iterator[Finding]:
             remedy = "Create them again, or unsubscribe them."
         yield Finding("subscriber", queue["name"], problem, remedy)
     if before.get("denying_subscribers") and (denying := queue.get("denying_subscribers")):
-        problem = f"subscribed queues have policies that refuse it, so they get no copies: {first_names(denying)}"
-        remedy = "Let each policy allow the topic sqs:SendMessage, or unsubscribe the queues."
+        problem = f"queues refuse its messages, so they get no copies or dead letters: {first_names(denying)}"
+        remedy = (
+            "Let each policy allow the topic sqs:SendMessage, or unsubscribe the queues. If a queue was created by a "
+            "key that may not read these messages, subscribe it again, or set the attribute that names it again."
+        )
         yield Finding("subscriber-policy", queue["name"], problem, remedy)
 
 

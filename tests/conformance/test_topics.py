@@ -223,12 +223,15 @@ def test_an_error_has_no_detail(topics: TopicBench) -> None:
 def test_costly_filters_share_one_budget_in_a_batch(topics: TopicBench) -> None:
     arn, policy = topics.topic(), {"sku": [{"anything-but": {"prefix": [f"{number}-" for number in range(500)]}}]}
     options = {"FilterPolicy": json.dumps(policy), "FilterPolicyScope": "MessageBody"}
-    subscription = topics.subscribe(arn, topics.bench.queue(), **options)
+    dead = topics.bench.queue()
+    redrive = json.dumps({"deadLetterTargetArn": topics.bench.arn(dead)})
+    topics.subscribe(arn, topics.bench.queue(), RedrivePolicy=redrive, **options)
     body = json.dumps({"sku": [f"1-{number}" for number in range(800)]})
     topics.sns.publish(TopicArn=arn, Message=body)
     entries = [{"Id": str(number), "Message": body} for number in range(10)]
-    text = refusal(topics.sns.publish_batch, TopicArn=arn, PublishBatchRequestEntries=entries)[2]
-    assert text.endswith(f"at subscription {subscription.rpartition(':')[2]}.")
+    assert len(topics.sns.publish_batch(TopicArn=arn, PublishBatchRequestEntries=entries)["Successful"]) == 10
+    told = topics.bench.received(dead, MessageAttributeNames=["All"])["MessageAttributes"]["shadowq.failure"]
+    assert "more than 2000000 steps" in told["StringValue"]
 
 
 def test_a_batch_with_a_structure_and_a_filter(topics: TopicBench) -> None:
@@ -288,6 +291,19 @@ def test_the_dead_letter_queue_gets_the_copies_for_a_deleted_queue(topics: Topic
     bench.sqs.delete_queue(QueueUrl=url)
     topics.sns.publish(TopicArn=arn, Message="x")
     assert bench.received(dead)["Body"] == "x"
+
+
+def test_a_move_task_returns_a_subscriptions_dead_letters_to_its_queue(topics: TopicBench) -> None:
+    bench, arn, dead, name = topics.bench, topics.topic(), topics.bench.queue(), next(topics.bench.names)
+    options = {"RedrivePolicy": json.dumps({"deadLetterTargetArn": bench.arn(dead)}), **RAW}
+    endpoint = f"arn:aws:sqs:us-east-1:000000000000:{name}"
+    topics.sns.subscribe(TopicArn=arn, Protocol="sqs", Endpoint=endpoint, Attributes=options)
+    topics.sns.publish(TopicArn=arn, Message="x")
+    attributes = bench.received(dead, VisibilityTimeout=0, AttributeNames=["All"])["Attributes"]
+    assert attributes["DeadLetterQueueSourceArn"] == endpoint
+    url = bench.sqs.create_queue(QueueName=name)["QueueUrl"]
+    bench.sqs.start_message_move_task(SourceArn=bench.arn(dead))
+    assert bench.received(url)["Body"] == "x"
 
 
 def test_a_retry_is_published_once_unless_its_content_differs(topics: TopicBench) -> None:

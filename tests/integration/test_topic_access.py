@@ -91,7 +91,7 @@ def test_doctor_names_a_queue_that_denies_its_topic(cluster: LocalCluster, admin
     queue.set(Policy=policy("Deny", {"Service": "sns.amazonaws.com"}, "sqs:*"))
     cli.main(["doctor", "--json", f"--data={cluster.data_dir}"])
     (finding,) = (one for one in json.loads(capsys.readouterr().out)["findings"] if one["where"] == "topic:unwanted")
-    assert finding["problem"].endswith("get no copies: unwilling")
+    assert finding["problem"].endswith("get no copies or dead letters: unwilling")
 
 
 def test_a_dead_letter_queue_is_no_way_around_a_right(cluster: LocalCluster, admin: User) -> None:

@@ -162,6 +162,8 @@ class QueueMetadata(StoredRecord, frozen=True, dict=True):
     (placement/default_shadow_factor.py). It is never written at version 1: managers of release 0.1.0 would drop it.
     ``restored_from``: the cut of a backup and the id of the queue there; "" if the queue was not restored.
     ``layout``: each shard by its number; empty if there is one. ``layout_number`` rises with each change of it.
+    ``closed_to``: queues and topics that pointed at its name before it existed, and that its creator could not read.
+    ``creator``: that principal's ARN, unless it could read all queues. queues/consent.py explains both.
     """
 
     queue_id: str
@@ -177,6 +179,8 @@ class QueueMetadata(StoredRecord, frozen=True, dict=True):
     restored_from: str = ""
     layout: tuple[ShardPlace, ...] = ()
     layout_number: Count = 0
+    closed_to: tuple[str, ...] = ()
+    creator: str = ""
 
     @cached_property
     def fifo(self) -> bool:

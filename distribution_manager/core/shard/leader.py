@@ -63,7 +63,6 @@ from shadowq.protocol.commands import (
     OutboxMessage,
     Purge,
     Receive,
-    Seal,
     Settle,
     Summary,
     Tick,
@@ -86,9 +85,8 @@ from shadowq.protocol.node_messages import (
     Retired,
     Stale,
 )
-from shadowq.protocol.topics import is_topic
 
-_WITHOUT_RESULT_FIFO = frozenset({Configure, Note, Open, Purge, Seal, Settle, Tick, Upgrade})
+_WITHOUT_RESULT_FIFO = frozenset({Configure, Note, Open, Purge, Settle, Tick, Upgrade})
 """Commands that cannot fail once they are in the log. So the commit answers them."""
 _WITHOUT_RESULT = _WITHOUT_RESULT_FIFO | ANSWERED_BY_COMMIT
 """The same for standard queues."""
@@ -203,8 +201,6 @@ class Leader:
             self._watchers = self._watchers or Watchers(self._env, self._receives, self._sequencer, self.traffic)
             self._watchers.waiting.append(request)
         else:
-            if type(request.command) is Seal and (queue := self._env.directory.metadata(self.shard)) is not None:
-                request.needs_result = is_topic(queue.name)  # Its deletion waits for an empty outbox.
             self._sequencer.offer(request)
             self._env.sequence_soon(self.shard)
             return

@@ -180,7 +180,7 @@ class Results:
             self._delegations.add_late(seq, request, self._env, self._replication)
 
     def _finish(self, request: Request, result: Result | None, summary: Summary) -> None:
-        """An Accept gets the summary, too: its seq is the cause of the Settle that follows. So does a topic's Seal."""
+        """An Accept gets the summary, too: its seq is the cause of the Settle that follows. So does a Seal."""
         if isinstance(result, Batch) and result.messages and (request.nearby or request.region != self._env.region):
             request.result_bytes = _bytes_of(result)
             request.substitute = substitute_for(request, self._env, self._replication)

@@ -19,6 +19,8 @@ from shadowq.protocol.damage import is_lost
 from shadowq.protocol.ids import NOTICE_COUNTER, derived_id, message_id
 from shadowq.protocol.tasks import Status
 
+NO_SUBSCRIBER = "its queue does not exist, or was created without the right to subscribe"
+
 _decode_attributes = msgspec.msgpack.Decoder(list[tuple[str, str, Any]]).decode
 
 
@@ -40,8 +42,19 @@ def publish_to_topic(state: State, published: Published, identity: tuple[int, in
     key = state.table.take_key()
     content = Content(*astuple(published)[: len(Content.__struct_fields__)])
     heading = replace(published.heading, sequence_number=key) if state.settings.fifo else published.heading
-    _copy(state, identity, content, published.recipients, heading)
+    _copy(state, identity, content, tuple([one for one in published.recipients if not one.refusal]), heading)
+    for one in published.recipients:
+        if one.refusal:
+            copy = OutboxMessage(0, identity, content, state.now_ms, "", redriven=True, copy=True, heading=heading)
+            pass_to_fallback(state, copy, one)
     return key
+
+
+def pass_to_fallback(state: State, copy: OutboxMessage, recipient: Recipient) -> None:
+    """The dead letter is a message of its own, because several subscriptions may have the same fallback."""
+    if state.version >= versions.KEPT_COPIES or recipient.refusal:
+        copy = replace(copy, source=recipient.queue, reason=recipient.refusal or NO_SUBSCRIBER)
+    state.outbox.put_again(copy, fifo=False, recipients=(Recipient(recipient.fallback, recipient.subscription),))
 
 
 def _copy(
@@ -79,9 +92,9 @@ def notify(state: State, task: Message, status: Status, target: str) -> None:
     notice = Content(body, sender_id="" if is_lost(content) else content.sender_id)
     if target.endswith(".fifo"):
         notice = replace(notice, group_id=task.group_id or status.message_id, deduplication_id=message_id(*identity))
-    _pass_on(state, identity, notice, target)
+    _pass_on(state, identity, notice, target, content.task.reply_owner if content.task else "")
 
 
-def _pass_on(state: State, identity: tuple[int, int, int], content: Content, target: str) -> None:
+def _pass_on(state: State, identity: tuple[int, int, int], content: Content, target: str, owner: str = "") -> None:
     copy = OutboxMessage(state.outbox.next, identity, content, state.now_ms, target, redriven=True, copy=True)
-    state.outbox.put(copy, state.settings.fifo)
+    state.outbox.put(replace(copy, owner=owner), state.settings.fifo)

@@ -30,7 +30,7 @@ from shadow_nodes.core.machine.backlog.stored_content import StoredContent, size
 from shadow_nodes.core.machine.checkpoints.rows import Kind, NoRows, RowReader, decode_row, encode
 from shadow_nodes.core.store_interface import LateRow, RowChanges
 from shadowq.protocol import versions
-from shadowq.protocol.commands import NO_END, OUTSIDE, Content, OutboxMessage, Recipient
+from shadowq.protocol.commands import NO_END, OUTSIDE, Content, LaneTotals, OutboxMessage, Recipient, memory_bytes
 from shadowq.protocol.damage import lost_content
 from shadowq.protocol.errors import UnreadableError
 from shadowq.protocol.ids import message_id
@@ -107,6 +107,11 @@ class Outbox:
         """How many others there are. Only these hold back work that could add more."""
         return len(self.messages) - len(self._lanes_left)
 
+    def totals(self) -> LaneTotals:
+        """The outbox must have a message."""
+        first = next(iter(self.messages.values()))
+        return LaneTotals(self.first, self.next, self.copied, self.copied_bytes, first.target)
+
     def put(self, message: OutboxMessage, fifo: bool) -> None:
         assert message.number == self.next
         self.next += 1
@@ -144,7 +149,7 @@ class Outbox:
         if type(content) is StoredContent:
             self.unwritten_stored_bytes += sign * content.size_bytes
         else:
-            self.unwritten_bytes += sign * size_of(content)
+            self.unwritten_bytes += sign * (memory_bytes(content) + len(content.trace_header))
 
     def _blocks(self, message: OutboxMessage) -> bool:
         """A bridge's batch has a source once it is diverted."""

@@ -36,9 +36,9 @@ TOPIC_MUTATIONS = (
     ),
     _fault(
         "a copy for a fallback keeps its number",
-        SETTLING,
-        "outbox.put_again(message, fifo=False, recipients",
-        "outbox.put_again(message, fifo=False, first_received_ms=message.number, recipients",
+        f"{MACHINE}/fan_out.py",
+        "outbox.put_again(copy, fifo=False, recipients",
+        "outbox.put_again(copy, fifo=False, first_received_ms=copy.number, recipients",
         (
             f"{MANAGER}/outbox_delivery.py",
             "Accept(read.outbox, run,",

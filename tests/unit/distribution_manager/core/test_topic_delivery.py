@@ -12,26 +12,33 @@ from shadow_nodes.core import response_size, salvage
 from shadowq.protocol.commands import (
     Accept,
     Command,
+    Content,
+    Delete,
+    Export,
     Heading,
     Publish,
     Published,
     Receive,
     Recipient,
+    Redrive,
     Refusal,
     Refused,
     Seal,
+    Send,
     Settle,
+    Submit,
     decode_entry,
 )
 from shadowq.protocol.node_messages import Append
 from shadowq.protocol.salvage import Cut, Place, Salvage
+from shadowq.protocol.tasks import TaskOptions
 from tests.cluster.cluster import SHARD
 from tests.cluster.virtual_cluster import World
 
 
 class Site:
-    def __init__(self, *names: str) -> None:
-        self.world = world = World(managers=2, name="topic:t")
+    def __init__(self, *names: str, source: str = "topic:t") -> None:
+        self.world = world = World(managers=2, name=source)
         self.shards: dict[str, str] = {}
         self.stuck: set[str] = set()
         self.entries: dict[tuple[str, int], list[Command]] = {}
@@ -56,6 +63,11 @@ class Site:
         for node in "abc":
             self.world.crash(node)
             self.world.start(node)
+
+    def change(self, name: str, **fields: object) -> None:
+        queue = self.world.managers["m1"].core.directory.queue(name)
+        self.world.put(meta_key(queue.queue_id), encode_record(replace(queue, version=queue.version + 1, **fields)))
+        self.world.run(1_000)
 
     def publish(self, body: str, *recipients: Recipient, **how: object) -> object:
         named = recipients or tuple(map(Recipient, self.shards))
@@ -177,3 +189,60 @@ def test_a_salvage_finds_each_waiting_copy_though_a_page_ends_among_them(monkeyp
         found += [one.message.content.body[0] + target for one, target in page.found]
         place = page.place
     assert found == [body + name for body in "xy" for name in "abcde"]
+
+
+def test_a_subscriptions_dead_letter_has_a_reason_and_is_redriven_to_its_queue() -> None:
+    site = Site("closed", "dead")
+    site.change("closed", closed_to=("topic:t",))
+    site.publish("kept", Recipient("closed", "", "dead"))
+    site.world.run(1_000)
+    (dead,) = site.world.nodes["a"].core.replicas[site.shards["dead"]].machine.browse()
+    assert (site.held("closed"), dead.source) == ([], "closed")
+    assert b"without the right to subscribe" in dead.content.attributes
+    site.world.managers["m1"].submit(site.shards["dead"], Redrive("task", 10), 0, lambda *_: None)
+    site.world.run(1_000)
+    (back,) = site.world.nodes["a"].core.replicas[site.shards["closed"]].machine.browse()
+    assert (back.content.body, back.content.attributes, site.held("dead")) == ("kept", b"", [])
+
+
+def test_a_closed_queue_gets_no_copies_and_no_dead_letters_until_it_is_opened() -> None:
+    site = Site("closed", "well", source="q.fifo")
+    policy = '{"deadLetterTargetArn": "arn:aws:sqs:r:0:closed", "maxReceiveCount": 1}'
+    site.change("q.fifo", attributes={"CopyTo": "closed well", "RedrivePolicy": policy})
+    site.change("closed", closed_to=("q.fifo",))
+    site.world.ask(Send([Content("a", group_id="g", deduplication_id="a")]))
+    for _ in range(2):
+        site.world.run(1_000)
+        site.world.ask(Receive(1, visibility_timeout_ms=100))
+    site.world.run(5_000)
+    assert (site.held("closed"), site.held("well"), site.world.ask(None)[2].outbox) == ([], ["a"], 1)
+    site.change("closed", closed_to=())
+    site.world.run(5_000)
+    assert site.held("closed") == ["a"], "the dead letter has waited"
+
+
+def test_a_completion_event_goes_to_no_queue_of_another_creator() -> None:
+    site, owners = Site("replies", source="q"), ["ann", "bob", "ann", ""]
+    site.change("replies", creator="bob")
+    site.world.ask(Submit([Content("t", task=TaskOptions(reply_to="replies", reply_owner=one)) for one in owners]))
+    tasks = site.world.ask(Receive(10))[1].messages
+    site.world.ask(Delete([(one.key, one.delivery) for one in tasks], tuple(f"for {one}." for one in owners)))
+    site.world.run(5_000)
+    assert [[one for one in owners if f"for {one}." in body] for body in site.held("replies")] == [["bob"], [""]]
+    assert site.world.ask(None)[2].outbox == 0
+
+
+def test_a_sealed_queue_waits_neither_for_a_sealed_target_nor_a_missing_one_nor_a_bridge() -> None:
+    site = Site("sealed", source="q.fifo")
+    policy = '{"deadLetterTargetArn": "arn:aws:sqs:r:0:gone", "maxReceiveCount": 1}'
+    site.change("q.fifo", attributes={"CopyTo": "sealed", "RedrivePolicy": policy})
+    site.world.managers["m1"].submit(site.shards["sealed"], Seal(), 0, lambda *_: None)
+    site.world.run(1_000)
+    site.world.ask(Send([Content(name, group_id=name, deduplication_id=name) for name in "ab"]))
+    for command in Export(0, 1), Receive(1, visibility_timeout_ms=100), Receive(1):
+        site.world.ask(command)
+        site.world.run(1_000)
+    assert site.world.ask(None)[2].outbox == 4
+    site.world.ask(Seal())
+    site.world.run(10_000)
+    assert site.world.ask(Seal())[2].outbox == 0

@@ -259,7 +259,7 @@ def test_a_large_body_and_a_hundred_policies_fit() -> None:
         ({"wildcard": "*" + "a" * 90 + "ba*"}, "a" * 250_000),
         ({"wildcard": "w*r*x"}, words(20_000)),
         ({"anything-but": {"prefix": [*map(str, range(5_000)), "w"]}}, words(100)),
-        (1, [[]] * 200_000),
+        (1, [[]] * 300_000),
     ],
     ids=range(4),
 )

@@ -3,30 +3,36 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import AsyncIterator
 
 import pytest
 
 from distribution_manager.access.principals import Principal
 from distribution_manager.core.cluster.manager_messages import Verdict
+from distribution_manager.core.cluster.records import Grant
 from distribution_manager.core.queue_config.topic_attributes import Consent, subscriptions_of
 from distribution_manager.driver import Answer
 from distribution_manager.queues import service
-from distribution_manager.queues import topics as module
+from distribution_manager.queues.causes import cause_of
 from distribution_manager.queues.errors import (
     CopiesWaitError,
+    InvalidMessageError,
     InvalidQueueNameError,
     NoQuorumError,
     QueueUnavailableError,
     SubscriptionDiffersError,
     TooManySubscriptionsError,
 )
+from distribution_manager.queues.message_validation import pack_attributes
 from distribution_manager.queues.publishing import is_shut_out
 from distribution_manager.queues.retry_headers import NO_INVOCATION
 from distribution_manager.queues.topics import TopicService
-from shadowq.protocol.commands import Content, Upgrade
+from shadowq.protocol.browsing import Found
+from shadowq.protocol.commands import Content, Purge, Send, Upgrade
+from shadowq.protocol.tasks import Phase
 from shadowq.protocol.topics import SUBSCRIPTIONS_MAX
-from shadowq.protocol.versions import NEWEST
+from shadowq.protocol.versions import KEPT_COPIES, NEWEST
 from tests.unit.distribution_manager.memory_manager import start_memory_manager
 
 ASKER = (Principal("me"), {})
@@ -102,7 +108,7 @@ async def test_changes_that_wait_together_are_written_together_and_fail_alone(si
 async def test_a_topic_is_not_deleted_while_acknowledged_copies_wait(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "DELIVERY_WAIT_S", 0)
+    monkeypatch.setattr(service, "DELIVERY_WAIT_S", 0)
     await site.subscribe("a", raw=True)
     with monkeypatch.context() as stuck:
         stuck.setattr(site.manager, "_deliver_outbox", lambda shard: None)
@@ -122,10 +128,11 @@ async def test_a_copy_that_is_published_during_a_deletion_is_delivered_first(
     queues = site.manager.queues
     with monkeypatch.context() as stuck:
         stuck.setattr(site.manager, "_deliver_outbox", lambda shard: None)
-        await site.publish("after the first look")
+        stuck.setattr(queues, "_await_outbox", lambda *_: site.publish("after the first look"))
         with pytest.raises(CopiesWaitError, match="takes no more messages"):
             await queues.delete_queue(site.first, ASKER[0])
     assert site.topics.listed() == ["topic:t"]
+    site.manager._deliver_outbox(site.first.home)
     await queues.delete_queue(site.first, ASKER[0])
     assert (site.held("a"), site.topics.listed()) == (["after the first look"], [])
 
@@ -162,3 +169,66 @@ async def test_a_manager_that_has_not_heard_of_a_queues_consent_obeys_it(site: S
     assert not is_shut_out(queues, "topic:t", "a", given_later)
     assert is_shut_out(queues, "topic:t", "a", Consent(True, "a former queue", queue.version + 1))
     assert not is_shut_out(queues, "topic:t", "a", Consent(True, "its successor", 1, queue.created_ms + 1))
+
+
+def reasons(site: Site, name: str) -> list[tuple[str, str]]:
+    """(source, reason) of each dead letter."""
+    held = site.manager.machine(site.manager.find(name).home).browse()
+    return [(one.source, cause_of(Found(one, Phase.READY, 0)).error) for one in held]
+
+
+async def test_refused_copies_become_dead_letters_of_their_queues(site: Site) -> None:
+    queues, deny = site.manager.queues, {"Effect": "Deny", "Principal": "*", "Action": "sqs:SendMessage"}
+    await site.subscribe("dead", raw=True, filter_policy='{"never": [1]}')
+    for name in "a", "b":
+        await site.subscribe(name, raw=True, fallback="dead")
+    await site.subscribe("c", raw=True)
+    for name in "abc":
+        await queues.change_queue(site.manager.find(name), ASKER[0], {"Policy": json.dumps({"Statement": [deny]})})
+    queues.access.enforced = True
+    publisher = Principal("1", "1", "ann", queues.access.account, [Grant(("*",), ("*",))])
+    await site.topics.publish(site.first, [(Content("kept"), "")], (publisher, {}), NO_INVOCATION)
+    assert [site.held(name) for name in ("a", "b", "c", "dead")] == [[], [], [], ["kept", "kept"]]
+    assert reasons(site, "dead") == [(name, "its queue's policy does not allow the topic") for name in "ab"]
+    assert site.manager.core.env.undeliverable_copies == 3
+    assert [one.name for one in queues.dead_letter_subscribers("dead")] == ["a", "b"]
+
+
+@pytest.mark.parametrize(
+    "value", [json.dumps([f"/{number:040}" for number in range(5_000)]), "[" * 100_000, "9" * 5_000], ids=range(3)
+)
+async def test_a_filter_that_cannot_decide_costs_only_its_subscriber(site: Site, value: str) -> None:
+    costly = json.dumps({"k": [{"wildcard": "*" + f"/tenant-{number}" * 20} for number in range(10)]})
+    await site.manager.queues.create_queue("dead", {}, {})
+    await site.subscribe("a", raw=True, filter_policy=costly, scope="MessageBody", fallback="dead")
+    await site.subscribe("b", raw=True, filter_policy=costly, scope="MessageBody")
+    await site.subscribe("c", raw=True, filter_policy='{"event": ["paid"]}')
+    await site.subscribe("d", raw=True)
+    batch = [(Content(f'{{"k": {value}}}', pack_attributes([("event", "String", "paid")])), "")] * 2
+    await site.topics.publish(site.first, batch, ASKER, NO_INVOCATION)
+    assert [len(site.held(name)) for name in "abcd"] == [0, 0, 2, 2]
+    assert [(source, why[:34]) for source, why in reasons(site, "dead")] == [
+        ("a", "its filter policy could not decide")
+    ] * 2
+    assert site.manager.core.env.undeliverable_copies == 4
+    site.manager.core.env.version = KEPT_COPIES - 1
+    with pytest.raises(InvalidMessageError, match="Matching stopped at subscription"):
+        await site.topics.publish(site.first, batch, ASKER, NO_INVOCATION)
+
+
+async def test_a_queue_is_not_deleted_while_its_copies_wait_and_a_purge_keeps_them(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(service, "DELIVERY_WAIT_S", 0)
+    queues = site.manager.queues
+    await queues.create_queue("audit", {}, {})
+    source = await queues.create_queue("orders", {"CopyTo": "audit"}, {})
+    with monkeypatch.context() as stuck:
+        stuck.setattr(site.manager, "_deliver_outbox", lambda shard: None)
+        for command in Upgrade(NEWEST), Send([Content("kept")]), Purge():
+            await queues.execute(source, source.home, command, ASKER[0])
+        with pytest.raises(CopiesWaitError, match="have not reached"):
+            await queues.delete_queue(source, ASKER[0])
+    await queues.execute(source, source.home, Send([Content("later")]), ASKER[0])
+    await queues.delete_queue(source, ASKER[0])
+    assert (site.held("audit"), await queues.find_queue("orders")) == (["kept", "later"], None)

@@ -311,18 +311,18 @@ def test_an_owner_that_does_not_know_of_the_deletion_cannot_refill_a_deleted_que
 def test_a_sealed_queue_accepts_only_another_seal() -> None:
     """The manager that seals a queue may die before it deletes the queue. Then another one must be able to do it."""
     world = serving(managers=2)
-    assert world.ask(Seal()) == DONE
+    assert world.ask(Seal())[:2] == DONE[:2]
     assert world.ask(SEND)[0] is Verdict.GONE
-    assert world.ask(Seal(), manager="m2") == DONE
+    assert world.ask(Seal(), manager="m2")[:2] == DONE[:2]
     world.managers["m2"].take(SHARD)
     world.run(500)
     assert world.ask(SEND)[0] is Verdict.GONE, "the next owner knows it from the log"
-    assert world.ask(Seal()) == DONE
+    assert world.ask(Seal())[:2] == DONE[:2]
 
 
 def test_a_new_owner_acknowledges_no_send_before_it_knows_whether_the_queue_is_sealed() -> None:
     world = serving(managers=2)
-    assert world.ask(Seal()) == DONE
+    assert world.ask(Seal())[:2] == DONE[:2]
     world.managers["m2"].take(SHARD)
     assert world.ask(SEND, manager="m2")[:2] == (Verdict.DONE, Refused(Refusal.SEALED))
 
@@ -331,7 +331,7 @@ def test_a_new_owner_acknowledges_no_send_before_it_knows_whether_the_queue_is_s
 def test_a_new_owner_of_a_sealed_queue_takes_no_dead_letter_and_no_purge(command: Command) -> None:
     """Replicas would take the dead letter, and its source would then drop it."""
     world = serving(managers=2)
-    assert world.ask(Seal()) == DONE
+    assert world.ask(Seal())[:2] == DONE[:2]
     world.managers["m2"].take(SHARD)
     world.submit(SEND, manager="m2")
     assert world.ask(command, manager="m2")[0] is Verdict.GONE
