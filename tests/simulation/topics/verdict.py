@@ -18,6 +18,7 @@ from typing import NamedTuple
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.limits import OUTBOX_RETRY_MS
 from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
+from shadow_nodes.core.machine.tasks.failure_attribute import with_failure
 from shadowq.protocol.commands import (
     Accept,
     Batch,
@@ -153,7 +154,8 @@ class Deliveries:
         if copy.group_id != ("" if self._plan.ending and not life.name.endswith(".fifo") else stored.content.group_id):
             self._report("contents", f"{life.name} got {body} in the group {copy.group_id}")
         if not copy.body.startswith("{"):
-            if (copy.body, copy.attributes) != (body, stored.content.attributes):
+            published = with_failure(copy, "") if life.name == self._plan.spare else copy  # A dead letter says why.
+            if (copy.body, published.attributes) != (body, stored.content.attributes):
                 self._report("contents", f"{life.name} got {copy} for {body}")
             return Got(life, self._plan.falling_back[0] if life.name == self._plan.spare else life.name, "")
         envelope = json.loads(copy.body)
