@@ -160,6 +160,8 @@ KEPT_COPIES = 6
 delivers its outbox before it is deleted."""
 BOUND_CONSENT = 6
 """A new queue gets what was meant for its name only if its creator may (QueueMetadata.closed_to, reply_owner)."""
+RECORDED_REVOCATIONS = 6
+"""etcd records which access keys and operators were revoked (metadata/revocations.py)."""
 
 
 class WrongReleaseError(ProtocolError):
