@@ -113,6 +113,7 @@ class NewMessage(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True)
     """An attribute is a String, or has its type. ``deduplication_id``: for a FIFO queue; by default a new one.
 
     ``published``: it is a copy from a topic, which may be larger and have more attributes than the queue allows a send.
+    ``delay_ms``: instead of the queue's delay. ``trace_header``: its AWSTraceHeader.
     """
 
     body: Annotated[str, msgspec.Meta(min_length=1)]
@@ -120,6 +121,8 @@ class NewMessage(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True)
     attributes: dict[str, str | AttributeValue] = {}
     deduplication_id: str = ""
     published: bool = False
+    delay_ms: int | None = None
+    trace_header: str = ""
 
 
 class SentMessage(TypedDict):

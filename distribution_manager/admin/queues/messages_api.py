@@ -118,7 +118,7 @@ class MessagesApi(Handlers):
         packed = pack_attributes(attributes) if attributes else b""
         identity = derived_id(msgspec.msgpack.encode((queue.queue_id, query["job"], new.body, packed, new.group)))
         deduplication_id = (new.deduplication_id or message_id(*identity)) if queue.fifo else ""  # consumers expect one
-        content = Content(new.body, packed, new.group, deduplication_id, SENDER_ID)
+        content = Content(new.body, packed, new.group, deduplication_id, SENDER_ID, new.trace_header, new.delay_ms)
         if new.published:  # The queue's rules apply only to its ids.
             _check_copy(content, attributes)
             await self._queues.check_message(queue, replace(content, body="-", attributes=b""), (INTERNAL, {}))
