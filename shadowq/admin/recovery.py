@@ -112,6 +112,7 @@ class ExportedShard(TypedDict):
 class ExportedMessage(MessageRow):
     deduplication_id: str | None
     on_its_way_to: str | None
+    trace_header: NotRequired[str | None]
 
 
 class ExportPage(TypedDict, total=False):

@@ -11,16 +11,18 @@ import json
 import os
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 from pathlib import Path
 from tempfile import TemporaryFile
 from threading import Event
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
 from shadowq.admin.messages import AttributeValue, NewMessage
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.protocol.errors import ConfigError
+from shadowq.protocol.limits import DELAY_MS_MAX
 from shadowq.protocol.topics import is_topic
 from shadowq.text.terminal import notify
 from shadowq.text.text_files import BYTE_ORDER_MARK
@@ -28,6 +30,8 @@ from shadowq.text.text_files import BYTE_ORDER_MARK
 SENDERS: Final = 16
 AFTER: Final = "shadowq.after"
 NAME: Final = "shadowq.name"
+DELAY_SECONDS: Final = "shadowq.delay-seconds"
+DELAY_UNTIL: Final = "shadowq.delay-until"
 OF_SCHEDULES: Final = "shadowq.schedule"
 """Only a schedule may set attributes that begin like this."""
 
@@ -44,6 +48,9 @@ class Line(msgspec.Struct):
     group: str | None
     deduplication_id: str | None
     on_its_way_to: str | None
+    state: str = ""
+    until: Annotated[datetime, msgspec.Meta(tz=True)] | None = None
+    trace_header: str | None = None
 
     @property
     def target(self) -> str:
@@ -106,6 +113,20 @@ def read_lines(path: Path) -> Iterator[Line]:
         ) from error
 
 
+def _keep_delay(message: NewMessage, line: Line) -> None:
+    """A delay ends when it would have ended. Only a FIFO queue's own delay begins again."""
+    if line.state in {"waiting", "in-flight"}:
+        message.attributes.pop(DELAY_SECONDS, None)
+    if line.state != "delayed" or line.until is None:
+        return
+    left_ms = round((line.until - datetime.now(UTC)).total_seconds() * 1000)
+    if message.attributes.keys() & {DELAY_SECONDS, DELAY_UNTIL}:
+        message.attributes.pop(DELAY_SECONDS, None)
+        message.attributes[DELAY_UNTIL] = line.until.isoformat()
+    elif left_ms > 0 and not line.target.endswith(".fifo"):
+        message.delay_ms = min(left_ms, DELAY_MS_MAX)
+
+
 def _send(admin: AdminClient, lines: Iterator[Line]) -> int:
     sent, broken = 0, set()
     new_names: dict[tuple[str, str], str] = {}
@@ -122,6 +143,8 @@ def _send(admin: AdminClient, lines: Iterator[Line]) -> int:
         message = NewMessage(line.body, line.group or "", deduplication_id=line.deduplication_id or line.id)
         message.published = is_topic(line.queue)
         message.attributes = {name: one for name, one in line.attributes.items() if not name.startswith(OF_SCHEDULES)}
+        message.trace_header = line.trace_header or ""
+        _keep_delay(message, line)
         if line.dependencies:
             message.attributes[AFTER] = ",".join(new_names[line.target, one] for one in line.dependencies)
         try:

@@ -92,4 +92,5 @@ def exported(found: Found, target: str) -> ExportedMessage:
         **shown_message(found, bodies=True),
         "deduplication_id": found.message.content.deduplication_id or None,
         "on_its_way_to": target or None,
+        "trace_header": found.message.content.trace_header or None,
     }
