@@ -17,18 +17,21 @@ from distribution_manager.coordination.etcd import EtcdCoordination
 from distribution_manager.coordination.etcd_settings import EtcdSettings
 from distribution_manager.coordination.write_fences import transact_fenced
 from distribution_manager.core.cluster.records import (
+    CLUSTER_VERSION_KEY,
     AccessKeyRecord,
     UnreadableValueError,
     access_key_key,
     decode_record,
     encode_record,
 )
-from distribution_manager.core.cluster.transactions import ABSENT, Compare, Put, Remove, Transaction
+from distribution_manager.core.cluster.transactions import ABSENT, Compare, Put, Transaction
 from distribution_manager.core.metadata.etcd_cache import Directory
+from distribution_manager.core.metadata.revocations import revoke
 from shadowq.admin.access import CreatedKey, KeyList, NewKey
 from shadowq.client.admin import ClusterError
 from shadowq.protocol.addresses import parse_dns_servers, parse_peers
 from shadowq.protocol.errors import ConfigError
+from shadowq.protocol.versions import OLDEST
 from shadowq.text.text_files import read_text
 from shadowq_tools.cli.cluster_selection import choose_cluster
 from shadowq_tools.local_cluster.state import load_state
@@ -72,10 +75,12 @@ class KeysInEtcd:
         return found
 
     def revoke_access_key(self, access_key_id: str) -> None:
-        name = access_key_key(access_key_id)
-        if self._ask(lambda etcd: etcd.get(name)) is None:
+        name, found = access_key_key(access_key_id), Directory()
+        found.outcome(self._ask(lambda etcd: etcd.transact(Transaction([], [], [name, CLUSTER_VERSION_KEY]))))
+        if found.revision(name) == ABSENT:
             raise ClusterError(f"{access_key_id}: there is no such access key: see shadowq keys list")
-        self._ask(lambda etcd: transact_fenced(etcd, Directory(), Transaction([], [Remove(name)])))
+        version = max((record.version for record, _ in found.versions.values()), default=OLDEST)
+        self._ask(lambda etcd: transact_fenced(etcd, Directory(), revoke(found, name, version)))
 
     def _ask(self, question: Callable[[EtcdCoordination], Awaitable[T]]) -> T:
         async def connect_and_ask() -> T:

@@ -109,6 +109,8 @@ class Directory:
         """By name."""
         self.revocations: dict[str, int] = {}
         """The last access keys and operators whose removal the watch has brought: ``created_ms`` by key in etcd."""
+        self.revoked: dict[str, StoredRecord] = {}
+        """The revocations that etcd records, by name (revocations.py)."""
         self.redrives: dict[str, RedriveTasks] = {}
         """By queue id."""
         self.done_calls: dict[str, DoneCalls] = {}
@@ -147,6 +149,7 @@ class Directory:
             "latency": _Table(self.latencies, _record(LatencyRecord)),
             "keys": _Table(self.access_keys, _record(AccessKeyRecord)),
             "operators": _Table(self.operators, _record(OperatorRecord)),
+            "revoked": _Table(self.revoked, _record(StoredRecord)),
             "moves": _Table(self.redrives, _record(RedriveTasks)),
             "calls": _Table(self.done_calls, _record(DoneCalls)),
             "drains": _Table(self.drains, _record(Drain), whole_key=True),
@@ -396,11 +399,14 @@ class Directory:
                 raise UnreadableValueError("This manager does not know the access key, and cannot reach etcd.")
         return record
 
-    def credential_created_ms(self, key: str) -> int | None:
+    def credential(self, key: str) -> AccessKeyRecord | OperatorRecord | None:
         """None unless this key in etcd holds an access key or an operator."""
         prefix, _, name = key.partition("/")
-        record = self._tables[prefix].records.get(name) if prefix in {"keys", "operators"} else None
-        return None if record is None else int(record.created_ms)
+        return self._tables[prefix].records.get(name) if prefix in {"keys", "operators"} else None
+
+    def credential_created_ms(self, key: str) -> int | None:
+        record = self.credential(key)
+        return None if record is None else record.created_ms
 
     def is_revoked_with(self, key: str, created_ms: int) -> bool:
         """Whether this key holds the credential that was created then, or one that it replaced under the same name."""

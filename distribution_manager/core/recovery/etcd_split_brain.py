@@ -19,10 +19,11 @@ from functools import partial
 from msgspec.structs import replace
 
 from distribution_manager.core.cluster.records import ManagerRecord, UnreadableValueError, decode_record, manager_key
-from distribution_manager.core.cluster.transactions import ABSENT, Compare, Outcome, Remove, Transaction
+from distribution_manager.core.cluster.transactions import ABSENT, Compare, Outcome, Transaction
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import EtcdSplitChanged, RevocationCopied
 from distribution_manager.core.metadata.queue_transactions import READS_MAX
+from distribution_manager.core.metadata.revocations import revoke
 from shadowq.protocol.etcd_reports import EtcdReport, EtcdSide
 from shadowq.protocol.versions import ETCD_REPORTS
 
@@ -198,7 +199,8 @@ class EtcdSplit:
         for key, created_ms in revocations.items():
             if directory.is_revoked_with(key, created_ms) and key not in self._removing:
                 self._removing.add(key)
-                removal = Transaction([Compare(key, directory.revision(key))], [Remove(key)])
+                changes = revoke(directory, key, self._env.version).changes
+                removal = Transaction([Compare(key, directory.revision(key))], changes)
                 self._env.transact(removal, partial(removed, key))
 
 

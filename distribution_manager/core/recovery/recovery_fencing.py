@@ -16,6 +16,7 @@ from distribution_manager.core.cluster.records import RECOVERY_KEY, RecoveryReco
 from distribution_manager.core.cluster.transactions import ABSENT, Snapshot, Transaction
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import RecoveryNoticed
+from distribution_manager.core.metadata import revocations
 from distribution_manager.core.metadata.etcd_cache import Directory
 from distribution_manager.core.recovery.etcd_split_brain import EtcdSplit
 from shadowq.now import utc_text
@@ -27,7 +28,9 @@ FORMER_COPY_KEPT_MS = 24 * 3_600_000
 PARKED_PING_INTERVAL_MS = 10_000
 """Far above SILENCE_BOUND_MS: nodes have to report this manager as silent, so that others take its shards."""
 LEFT_OUT_MAX = 4_000
-"""So many names of queues fit into one value of etcd."""
+"""So many names of queues fit into one value of etcd. If there are more, ANY_QUEUE stands for the rest."""
+ANY_QUEUE = "*"
+REVOCATIONS_AT_ONCE_MAX = 16
 _CONTENTS = ("meta/", "keys/", "operators/", "graves/")
 
 
@@ -44,6 +47,8 @@ class Recoveries:
         self.split = EtcdSplit(env)
         self._acted_on = (0, 0), ""
         self._former: tuple[Directory, int] | None = None
+        self._lost_revocations: set[str] = set()
+        """etcd had these before it was restored or replaced."""
 
     @property
     def recorded(self) -> RecoveryRecord:
@@ -88,6 +93,7 @@ class Recoveries:
 
     def tick(self) -> None:
         """Parked links need heartbeats too. A machine that dies closes no connection, and would never be redialled."""
+        self._repeat_revocations()
         work, now_ms = self._env.work, self._env.now.monotonic_ms
         if now_ms - self._pinged_ms < PARKED_PING_INTERVAL_MS:
             return
@@ -98,6 +104,13 @@ class Recoveries:
             else:
                 self._ping(node)
         self._pinged_ms, self._unanswered = now_ms, set(self.parked)
+
+    def _repeat_revocations(self) -> None:
+        env = self._env
+        if self._lost_revocations and env.transactions_under_way < REVOCATIONS_AT_ONCE_MAX:
+            self._lost_revocations = self._lost_revocations.difference(env.directory.revoked)
+            for name in sorted(self._lost_revocations)[:REVOCATIONS_AT_ONCE_MAX]:
+                env.transact(revocations.repeat(env.directory, name))
 
     def _ping(self, node: str) -> None:
         report = self.split.report if self.split.fenced else None
@@ -130,7 +143,9 @@ class Recoveries:
         # A second recovery may know less than the first, so it keeps the names of the queues that are still missing.
         names = sorted({*left_out, *self.recorded.left_out}.difference(self._env.directory.queue_ids))
         record = RecoveryRecord(number=number, since=since, kept=kept, lost=tuple(lost))
-        return self.write(replace(record, left_out=tuple(names[:LEFT_OUT_MAX])))
+        if len(names) > LEFT_OUT_MAX:
+            names = [ANY_QUEUE, *names[: LEFT_OUT_MAX - 1]]
+        return self.write(replace(record, left_out=tuple(names)))
 
     def write(self, record: RecoveryRecord) -> Transaction:
         _, revision = self._env.directory.recoveries.get(RECOVERY_KEY, (None, ABSENT))
@@ -141,6 +156,7 @@ class Recoveries:
     def before_snapshot(self, snapshot: Snapshot) -> None:
         """Keeps the directory if an empty etcd is about to replace it: no log has access keys or unused queues."""
         directory = self._env.directory
+        self._lost_revocations.update(directory.revoked)
         had_contents = directory.queues or directory.access_keys or directory.operators
         if had_contents and not any(item.key.startswith(_CONTENTS) for item in snapshot.items):
             self._former = directory.copy(), self._env.now.monotonic_ms

@@ -13,6 +13,7 @@ from distribution_manager.core.cluster.records import RECOVERY_KEY, queue_id_of
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import QueuesUnlisted
 from distribution_manager.core.limits import TOMBSTONE_KEPT_MS, UNLISTED_LOOK_MS
+from distribution_manager.core.recovery.recovery_fencing import ANY_QUEUE
 from shadowq.protocol.commands import ShardKey
 
 
@@ -53,7 +54,7 @@ class UnlistedQueues:
         That ends before the tombstone of a later deletion can expire.
         """
         recovery, _ = self._env.directory.recoveries.get(RECOVERY_KEY, (None, 0))
-        if recovery is None or name not in recovery.left_out or self._has_tombstone(name):
+        if recovery is None or {name, ANY_QUEUE}.isdisjoint(recovery.left_out) or self._has_tombstone(name):
             return False
         return self._env.unix_ms() < recovery.number + TOMBSTONE_KEPT_MS
 

@@ -1,0 +1,44 @@
+"""Records that an access key or an operator was revoked, so that no restore brings it back.
+
+Model: a revocation is an empty record under ``revoked/``. Its name identifies one credential, so a later operator of
+the same name is not affected. Backups and running managers bring revocations to an etcd that lacks them.
+Invariant: a credential is removed in the transaction that records its revocation. No revocation is ever removed.
+"""
+
+from __future__ import annotations
+
+from distribution_manager.core.cluster.records import AccessKeyRecord, OperatorRecord, token_digest
+from distribution_manager.core.cluster.transactions import ABSENT, Compare, Put, Remove, Transaction
+from distribution_manager.core.metadata.etcd_cache import Directory
+from shadowq.protocol import versions
+
+Credential = AccessKeyRecord | OperatorRecord
+PREFIX = "revoked/"
+
+
+def name_of(key: str, credential: Credential | None) -> str:
+    """``key`` is the credential's key in etcd. An unreadable record, None, stands for all that the key ever holds."""
+    if credential is None:
+        return f"{key}/"
+    token = token_digest(credential.token_sha256)[:16] if isinstance(credential, OperatorRecord) else ""
+    return f"{key}/{credential.created_ms}-{token}"
+
+
+def names_against(key: str, credential: Credential | None) -> set[str]:
+    """Returns the names of the revocations that would cover this credential."""
+    return {name_of(key, credential), name_of(key, None)}
+
+
+def revoke(directory: Directory, key: str, version: int) -> Transaction:
+    if version < versions.RECORDED_REVOCATIONS:
+        return Transaction([], [Remove(key)])
+    record = PREFIX + name_of(key, directory.credential(key))
+    return Transaction([], [Remove(key), Put(record, b"{}")], [record])
+
+
+def repeat(directory: Directory, name: str) -> Transaction:
+    """Brings a revocation to an etcd that lacks it. It fails if the credential is not as the directory has it."""
+    key, record = name.rpartition("/")[0], PREFIX + name
+    compares = [Compare(record, ABSENT), Compare(key, directory.revision(key))]
+    removal = [Remove(key)] if name in names_against(key, directory.credential(key)) else []
+    return Transaction(compares, [*removal, Put(record, b"{}")], [record, key])
