@@ -20,7 +20,8 @@ from distribution_manager.access.key_cache import InvalidKeyError, check_explici
 from distribution_manager.access.secret_encryption import SecretCipher, SecretCipherError
 from distribution_manager.admin.route_dispatch import Call, RefusalError, handles
 from distribution_manager.core.cluster.records import AccessKeyRecord, Grant, access_key_key, encode_record
-from distribution_manager.core.cluster.transactions import ABSENT, Compare, Put, Remove, Transaction
+from distribution_manager.core.cluster.transactions import ABSENT, Compare, Put, Transaction
+from distribution_manager.core.metadata.revocations import revoke
 from distribution_manager.driver import ManagerDriver
 from shadowq.admin import routes
 from shadowq.admin.access import CreatedKey, GrantRow, KeyList, KeyQuery, KeyRow
@@ -100,7 +101,7 @@ class AccessKeysApi:
         access_key_id = call.query["id"]
         key = access_key_key(access_key_id)
         stored = access_key_id in self._directory.access_keys or key in self._directory.unreadable
-        if stored and await self.driver.transact(Transaction([], [Remove(key)])) is None:
+        if stored and await self.driver.transact(revoke(self._directory, key, self.driver.cluster.version)) is None:
             raise RefusalError(503, _NO_ANSWER)
         if self.in_file(access_key_id):
             raise RefusalError(409, f"the key still works: remove it from {self.file} on every manager")

@@ -28,7 +28,8 @@ from distribution_manager.core.cluster.records import (
     operator_key,
     token_digest,
 )
-from distribution_manager.core.cluster.transactions import ABSENT, Compare, Put, Remove, Transaction
+from distribution_manager.core.cluster.transactions import ABSENT, Compare, Put, Transaction
+from distribution_manager.core.metadata.revocations import revoke
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.queues.errors import QueueUnavailableError, ShardNotNamedError, UnreadableValueError
 from shadowq.admin import routes
@@ -200,7 +201,7 @@ class Operators:
         key = operator_key(name)
         if name not in self._directory.operators and key not in self._directory.unreadable:
             raise RefusalError(404, f"there is no operator {name!r}: see shadowq operators list")
-        if await self._driver.transact(Transaction([], [Remove(key)])) is None:
+        if await self._driver.transact(revoke(self._directory, key, self._driver.cluster.version)) is None:
             raise RefusalError(503, _NO_ANSWER)
         return {}
 

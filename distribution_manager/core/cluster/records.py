@@ -9,6 +9,7 @@
     nodes/<id>             -> NodeRecord
     latency/<manager>      -> LatencyRecord, under a lease
     keys/<access key id>   -> AccessKeyRecord
+    revoked/<credential>   -> {} (metadata/revocations.py)
     moves/<queue id>       -> RedriveTasks (redrive_tasks.py)
     calls/<byte>           -> DoneCalls (idempotent_changes.py)
     fences/<byte>          -> {}: only its revision counts (coordination/write_fences.py)
