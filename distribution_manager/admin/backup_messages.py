@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final, TypeVar
 
 import msgspec
 
-from distribution_manager.core.cluster.records import AccessKeyRecord, OperatorRecord, QueueMetadata
+from distribution_manager.core.cluster.records import (
+    AccessKeyRecord,
+    OperatorRecord,
+    QueueMetadata,
+    access_key_key,
+    operator_key,
+)
+from distribution_manager.core.metadata.revocations import Credential
 from shadowq.protocol.copies import Loaded
 from shadowq.protocol.errors import ProtocolError
 
@@ -17,16 +25,29 @@ LOG_BEGINS_LATER: Final = "the node's log begins later"
 
 
 class Access(msgspec.Struct, frozen=True):
-    """Who may use the cluster. ``operators``: by name."""
+    """Who may use the cluster. ``operators``: by name. ``revoked``: see metadata/revocations.py."""
 
     keys: list[AccessKeyRecord] = []
     operators: dict[str, OperatorRecord] = {}
+    revoked: list[str] = []
+
+    def credentials(self) -> dict[str, Credential]:
+        """Returns them by their keys in etcd."""
+        found: dict[str, Credential] = {access_key_key(key.access_key_id): key for key in self.keys}
+        return found | {operator_key(name): record for name, record in self.operators.items()}
+
+    @classmethod
+    def of(cls, credentials: dict[str, Credential], revoked: Iterable[str] = ()) -> Access:
+        keys = [one for one in credentials.values() if isinstance(one, AccessKeyRecord)]
+        operators = {key.partition("/")[2]: one for key, one in credentials.items() if isinstance(one, OperatorRecord)}
+        return cls(keys, operators, sorted(revoked))
 
 
 class Catalog(msgspec.Struct, frozen=True):
     """What etcd had at one revision, soon after ``unix_ms``.
 
     ``restoring``: the names that are reserved. ``unreadable``: why records are left out.
+    ``stores``: the origins of the linked nodes' stores, which tell this cluster from one that was restored from it.
     """
 
     unix_ms: int
@@ -35,6 +56,7 @@ class Catalog(msgspec.Struct, frozen=True):
     access: Access
     restoring: list[str]
     unreadable: list[str]
+    stores: list[str] = []
 
 
 class Mark(msgspec.Struct, frozen=True):

@@ -12,7 +12,9 @@ from botocore.config import Config  # type: ignore[import-untyped]
 from botocore.exceptions import BotoCoreError, ClientError, NoCredentialsError, SSLError  # type: ignore[import-untyped]
 from urllib3.exceptions import HTTPError
 
+from shadowq_tools.backup.bucket_versions import BucketVersions
 from shadowq_tools.backup.errors import BackupError
+from shadowq_tools.backup.lock import LOCK
 
 CONNECT_SECONDS_MAX = 10
 SILENCE_SECONDS_MAX = 30
@@ -48,6 +50,12 @@ class BucketTarget:
         )
         with self._explained("use"):
             self._client = boto3.Session().client("s3", endpoint_url=endpoint, config=config)
+        self._versions = BucketVersions(self._client, self._bucket, self._prefix)
+
+    @property
+    def keeps_removed(self) -> bool:
+        with self._explained("read"):
+            return self._versions.pile_up
 
     def __str__(self) -> str:
         return self._url
@@ -74,7 +82,9 @@ class BucketTarget:
     def remove(self, name: str) -> None:
         """For a missing object, Amazon S3 answers 204, and Google Cloud Storage 404."""
         with self._explained("remove from"), suppress(self._client.exceptions.NoSuchKey):
-            self._client.delete_object(Bucket=self._bucket, Key=self._prefix + name)
+            answer = self._client.delete_object(Bucket=self._bucket, Key=self._prefix + name)
+            if answer.get("DeleteMarker") or answer.get("VersionId"):
+                self._versions.delete(self._prefix + name, is_lock=name.startswith(LOCK))
 
     def find(self, prefix: str) -> dict[str, float]:
         paginator = self._client.get_paginator("list_objects_v2")

@@ -1,7 +1,8 @@
 """Checks backups, and removes old ones.
 
-Invariant: pruning keeps the newest backup, and the newest one without warnings or missing objects. It removes nothing
-unless it has read every manifest.
+Invariant: pruning keeps the newest backup, and the newest one without warnings or missing objects. It keeps the last
+backup before all queues were deleted or replaced for REPLACED_KEPT_MS. It removes nothing unless it has read every
+manifest.
 """
 
 from __future__ import annotations
@@ -14,6 +15,11 @@ from shadowq_tools.backup.repository import Repository, chunk_name, manifest_nam
 from shadowq_tools.backup.work import Work
 
 DAY_MS = 86_400_000
+REPLACED_KEPT_MS = 30 * DAY_MS
+FREES_NOTHING = (
+    "the bucket keeps old versions of what is removed: unless a lifecycle rule expires them, add one, or allow "
+    "s3:ListBucketVersions and s3:DeleteObjectVersion"
+)
 
 
 class Keep(NamedTuple):
@@ -62,6 +68,8 @@ def prune(repository: Repository, keep: Keep, work: Work, *, dry_run: bool = Fal
         removed: list[int] = []
         days: set[int] = set()
         unused, has_complete = set(writer.stored), False
+        later_ids: set[str] = set()
+        newest_ms = 0
         for place, number in enumerate(reversed(repository.numbers())):
             try:
                 manifest = repository.manifest(number)
@@ -70,7 +78,10 @@ def prune(repository: Repository, keep: Keep, work: Work, *, dry_run: bool = Fal
             day, chunks = manifest.unix_ms // DAY_MS, manifest.chunks()
             complete = not manifest.warnings and chunks <= writer.stored
             ends_day = day not in days and len(days) < keep.daily
-            if place < max(keep.last, 1) or ends_day or (complete and not has_complete):
+            ids, newest_ms = {queue.queue_id for queue in manifest.queues}, newest_ms or manifest.unix_ms
+            is_replaced = ids and ids.isdisjoint(later_ids) and newest_ms - manifest.unix_ms < REPLACED_KEPT_MS
+            later_ids = ids
+            if place < max(keep.last, 1) or ends_day or is_replaced or (complete and not has_complete):
                 kept.append(number)
                 unused -= chunks
             else:

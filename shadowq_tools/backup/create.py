@@ -2,7 +2,8 @@
 
 Model: all shards are copied in rounds, until one round has needed only their logs. Its beginning is the backup's time.
 Invariant: the backup has all that was acknowledged before that time, and each message once; or a warning names the
-queue. One queue without a quorum does not keep the others from being saved.
+queue. One queue without a quorum does not keep the others from being saved. No message of a queue with AllowedRegions
+is written to a place that is not known to be in one of them, unless the operator consents.
 """
 
 from __future__ import annotations
@@ -12,8 +13,9 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from distribution_manager.admin.backup_messages import Catalog, decode
+from distribution_manager.admin.backup_messages import Access, Catalog, decode
 from distribution_manager.core.cluster.records import QueueMetadata
+from distribution_manager.core.placement.queue_preferences import preferences_of
 from shadowq.admin import routes
 from shadowq.admin.backup import BackupRecord
 from shadowq.client.admin import AdminClient, ClusterError
@@ -21,6 +23,7 @@ from shadowq.now import utc_text
 from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey
 from shadowq.version import VERSION
+from shadowq_tools.backup import succession
 from shadowq_tools.backup.consistent_cut import consistent_cut, effects_in
 from shadowq_tools.backup.errors import BackupError, DamagedError, RestoreFirstError
 from shadowq_tools.backup.manifest import Manifest, ShardCopy
@@ -29,6 +32,7 @@ from shadowq_tools.backup.shard_copier import ShardCopier
 from shadowq_tools.backup.work import Work
 
 ROUNDS_MAX = 5
+ANY_REGION = "any"
 FROM_SURVIVORS = (
     "this backup is from surviving replicas: each queue is complete only until the time that shadowq recover shows"
 )
@@ -45,31 +49,53 @@ def read_catalog(admin: AdminClient, *, survivors: bool = False) -> Catalog:
 
 
 def create(
-    admin: AdminClient, repository: Repository, work: Work, *, full: bool, survivors: bool = False, forgot: bool = False
+    admin: AdminClient,
+    repository: Repository,
+    work: Work,
+    *,
+    full: bool,
+    survivors: bool = False,
+    take_over: bool = False,
+    region: str = "",
 ) -> tuple[Manifest, int]:
-    """The new backup, and how many bytes were written. ``full``: trust nothing that the repository has.
+    """The new backup, and how many bytes were written. ``full``: trust no data that the repository has.
 
     ``survivors``: take what the reachable replicas have committed, without etcd and without a quorum.
-    ``forgot``: the cluster has no record of the newest backup, as after the loss of etcd. It may have lost keys, too.
+    ``take_over``: the place may be another cluster's. ``region``: the place's, ANY_REGION, or "" if it is unknown.
     """
     if survivors:
         admin = admin.without(admin.silent())  # or each request would wait for the lost managers
     catalog = read_catalog(admin, survivors=survivors)
     with writing(repository) as writer:
-        newest = max(repository.numbers(needed=False), default=0)
+        record = None if survivors else succession.read_record(admin)
+        newest, last = max(repository.numbers(needed=False), default=0), next(repository.newest_first(), None)
+        if last is not None:
+            if survivors and FROM_SURVIVORS not in last.warnings:
+                raise BackupError(f"{repository.target} has regular backups, which may hold more: name another place")
+            if not (take_over or succession.is_own(last, catalog, record)):
+                raise RestoreFirstError(
+                    f"{repository.target} has the backups of another cluster: give this one another place. To replace "
+                    f"that cluster, restore first. Then, {succession.TAKE_OVER}"
+                )
+        forgot = last is not None and not full and succession.has_forgotten(last, record)
+        if last is not None and forgot and last.queues and not catalog.queues:
+            raise RestoreFirstError(
+                f"the cluster has no queue, and no record of backup {last.number}: restore first (if only etcd was "
+                "lost: shadowq recover). If its queues are not needed, run shadowq backup create --full once"
+            )
+        if last is not None and not survivors:
+            succession.repeat_revocations(admin, last.access.revoked, catalog)
         if full:
             writer.stored.clear()
         try:
             former = repository.manifest(newest) if newest and not full else None
-            if former is not None and (lost := _lost(former, catalog, forgot=forgot)):
-                raise RestoreFirstError(
-                    f"the cluster lacks {lost}: restore first (if only etcd was lost: shadowq recover, then restore "
-                    "--only-keys), or give this cluster another repository. If they are not needed, run "
-                    "shadowq backup create --full once"
-                )
-            manifest = _Backup(admin, writer, work, former, survivors=survivors).make(newest + 1, catalog)
+            manifest = _Backup(admin, writer, work, former, survivors=survivors, region=region).make(
+                newest + 1, catalog
+            )
         except DamagedError as error:
             raise BackupError(f"{error}: make a backup that needs no earlier one, with --full") from error
+        if last is not None:
+            manifest = _with_access_of(last, manifest, forgot=forgot)
         writer.commit(manifest)
         return manifest, writer.written_bytes
 
@@ -90,30 +116,23 @@ def report(admin: AdminClient, news: BackupRecord) -> None:
         admin.call(routes.REPORT_BACKUP({}, news))
 
 
-def _lost(former: Manifest, catalog: Catalog, *, forgot: bool) -> str:
-    """What must be restored before the next backup, or ""."""
-    if lost := _lost_queues(former, catalog):
-        return f"{len(lost):,} of the queues of backup {former.number}, such as {min(lost)}"
-    had, has = ({*(key.access_key_id for key in one.keys), *one.operators} for one in (former.access, catalog.access))
-    count = len(had - has) if forgot else 0
-    return f"{count:,} of the access keys and operators of backup {former.number}" if count else ""
-
-
-def _lost_queues(former: Manifest, catalog: Catalog) -> set[str]:
-    """After a disaster, a timer must not make an empty or half restored cluster the newest backup.
-
-    While one of the former queues is left, there was no disaster: the others were deleted.
-    """
-    ids, names = {queue.queue_id for queue in former.queues}, {queue.name for queue in former.queues}
-    if any(queue.queue_id in ids for queue in catalog.queues):
-        return set()
-    return names - {queue.name for queue in catalog.queues if queue.restored_from}
+def _with_access_of(former: Manifest, new: Manifest, *, forgot: bool) -> Manifest:
+    """The newest backup has all revocations, and the credentials that went with etcd and are not restored yet."""
+    revoked, held = {*former.access.revoked, *new.access.revoked}, new.access.credentials()
+    lost = {key: one for key, one in succession.unrevoked(former.access, revoked).items() if forgot and key not in held}
+    warning = (
+        f"the cluster lacks {len(lost):,} of the access keys and operators of backup {former.number}: run shadowq "
+        "restore --only-keys, or if they are not needed, shadowq backup create --full once"
+    )
+    warnings = [*new.warnings, warning] if lost else new.warnings
+    return replace(new, access=Access.of(held | lost, revoked), warnings=warnings, carries_access=bool(lost))
 
 
 class _Backup:
     def __init__(
-        self, admin: AdminClient, writer: Writer, work: Work, former: Manifest | None, *, survivors: bool = False
+        self, admin: AdminClient, writer: Writer, work: Work, former: Manifest | None, *, survivors: bool, region: str
     ) -> None:
+        self._region = region
         self._survivors = survivors
         self._admin = admin
         self._writer = writer
@@ -134,7 +153,7 @@ class _Backup:
         warnings += [f"queue {name} is left out: finish its restore, or abort it" for name in catalog.restoring]
         warnings += [FROM_SURVIVORS] if self._survivors else []
         queues, shards = [], {}
-        for queue in catalog.queues:
+        for queue in filter(self._is_allowed, catalog.queues):
             copiers = [self._copiers[shard] for shard in queue.shard_keys]
             if any(copier.deleted for copier in copiers):
                 continue
@@ -144,10 +163,15 @@ class _Backup:
                 queues.append(queue)
                 for shard, copy in copies.items():
                     shards[shard] = replace(copy, cut_seq=cut.get(shard, copy.last.seq), in_step=shard in cut)
-        name = secrets.token_hex(8)
-        return Manifest(
+        name, withheld = secrets.token_hex(8), [queue.name for queue in catalog.queues if not self._is_allowed(queue)]
+        manifest = Manifest(
             catalog.version, VERSION, number, catalog.unix_ms, name, queues, shards, catalog.access, warnings
         )
+        return replace(manifest, stores=catalog.stores, withheld=withheld)
+
+    def _is_allowed(self, queue: QueueMetadata) -> bool:
+        allowed = preferences_of(queue).allowed_regions
+        return not allowed or self._region in {ANY_REGION, *allowed}
 
     def _catalog(self) -> Catalog:
         return read_catalog(self._admin, survivors=self._survivors)
@@ -164,7 +188,7 @@ class _Backup:
                 from_start=from_start,
                 survivors=self._survivors,
             )
-            for queue in catalog.queues
+            for queue in filter(self._is_allowed, catalog.queues)
             for shard in queue.shard_keys
         }
         self._work.each(text, len(self._copiers), self._copiers.values(), ShardCopier.catch_up)
@@ -188,7 +212,7 @@ class _Backup:
             shard: effects_in(self._writer.repository, copy, earlier.get(shard, 0), copy.last.seq)
             for shard, copy in copies.items()
         }
-        present = {shard for queue in self._catalog().queues for shard in queue.shard_keys}
+        present = {shard for queue in filter(self._is_allowed, self._catalog().queues) for shard in queue.shard_keys}
         younger = dict.fromkeys(present - self._copiers.keys(), 0)
         return consistent_cut(younger | {shard: copy.last.seq for shard, copy in copies.items()}, effects)
 

@@ -18,4 +18,4 @@ class LockedError(BackupError):
 
 
 class RestoreFirstError(BackupError):
-    """The cluster looks like the empty successor of the one that was backed up."""
+    """The place belongs to another cluster, or this one has lost all its queues with etcd."""

@@ -74,7 +74,8 @@ class Versioned(msgspec.Struct, frozen=True):
 class Manifest(Versioned, frozen=True):
     """``unix_ms``: the backup has what was acknowledged before. ``warnings`` name the exceptions.
 
-    ``cut``: a random name of its cut.
+    ``cut``: a random name of its cut. ``stores``: see Catalog. ``withheld``: the queues whose AllowedRegions keep them
+    from this place. ``carries_access``: some keys or operators are from the former backup, since etcd has lost them.
     """
 
     number: int
@@ -84,6 +85,18 @@ class Manifest(Versioned, frozen=True):
     shards: dict[ShardKey, ShardCopy]
     access: Access
     warnings: list[str]
+    stores: list[str] = []
+    withheld: list[str] = []
+    carries_access: bool = False
+
+    @property
+    def all_warnings(self) -> list[str]:
+        """Withheld queues do not make a backup a bad one: it is complete for the others, and allows pruning."""
+        return self.warnings + [
+            f"queue {name} is left out, since the place may be outside its AllowedRegions: give the backups "
+            "--place-region with a region that it allows, or --place-region any to consent"
+            for name in self.withheld
+        ]
 
     def chunks(self) -> set[str]:
         return {chunk for copy in self.shards.values() for chunk in copy.chunks()}

@@ -24,6 +24,7 @@ from distribution_manager.core.queue_config.task_attributes import COPY_TO, KEEP
 from distribution_manager.core.queue_config.topic_attributes import SUBSCRIPTION_PREFIX, subscriptions_of
 from shadowq.protocol.topics import TOPIC_PREFIX
 
+_PLACEMENT = (SHADOW_FACTOR, ALLOWED_REGIONS, PREFERRED_PRIMARY_REGION)
 _POLICIES = ("Policy", "RedrivePolicy", "RedriveAllowPolicy")
 _QUEUE_ARN = re.compile(r'("arn:[^:"]*:sqs:[^:"]*:[^:"]*:)([^:"]+)"')
 _TOPIC_ARN = re.compile(r'("arn:[^:"]*:sns:[^:"]*:[^:"]*:)([^:"]+)"')
@@ -78,9 +79,16 @@ def _without_dead_letter_queue(queue: QueueMetadata, name: str) -> dict[str, str
     return {"RedrivePolicy": policy, ON_FULL: ""}
 
 
+def placed_as(queue: QueueMetadata, later: QueueMetadata) -> QueueMetadata:
+    """Going back in time does not lift a restriction of regions that was made since."""
+    if later.attributes.get(ALLOWED_REGIONS) in {None, queue.attributes.get(ALLOWED_REGIONS)}:
+        return queue
+    placed = _changed(queue, {name: later.attributes.get(name, "") for name in _PLACEMENT})
+    return replace(placed, shadow_factor=later.shadow_factor, shadow_factor_grows=later.shadow_factor_grows)
+
+
 def placed_anywhere(queue: QueueMetadata) -> QueueMetadata:
-    dropped = dict.fromkeys((SHADOW_FACTOR, ALLOWED_REGIONS, PREFERRED_PRIMARY_REGION), "")
-    return replace(_changed(queue, dropped), shadow_factor_grows=True)
+    return replace(_changed(queue, dict.fromkeys(_PLACEMENT, "")), shadow_factor_grows=True)
 
 
 def _changed(queue: QueueMetadata, changes: dict[str, str]) -> QueueMetadata:

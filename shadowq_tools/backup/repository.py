@@ -160,6 +160,13 @@ class Repository:
             )
         return decode(content, Manifest)
 
+    def newest_first(self, after: int = 0) -> Iterator[Manifest]:
+        """Yields the undamaged manifests whose numbers are greater."""
+        for number in reversed(self.numbers(needed=False)):
+            if number > after:
+                with suppress(DamagedError):
+                    yield self.manifest(number)
+
 
 class Writer:
     """Changes a repository, under its lock: see ``writing``. ``stored``: the chunks that need not be written again."""

@@ -8,25 +8,31 @@ Invariant: nothing changes in the cluster before all checks have passed.
 from __future__ import annotations
 
 import secrets
+from fnmatch import fnmatchcase
 from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
 from distribution_manager.admin.backup_messages import Access, Catalog, LoadAnswer, decode
 from distribution_manager.core.cluster.records import QueueMetadata, decode_record, meta_key
+from distribution_manager.core.metadata.revocations import Credential
 from distribution_manager.core.queue_config.queue_attributes import redrive_policy
+from distribution_manager.core.queue_config.task_attributes import COPY_TO, subscribers_of
 from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
 from shadowq.admin import routes
+from shadowq.admin.backup import BackupRecord
 from shadowq.admin.route import Request
 from shadowq.client.admin import TIMEOUT_S, AdminClient
 from shadowq.protocol.commands import Entry, Operation, Restore, Session, ShardKey, encode
 from shadowq.protocol.copies import STEP_SECONDS_MAX, ApplyEntries, InstallRows, LogEntry, RestoreStep, StageRows
 from shadowq.protocol.errors import ShadowQError
 from shadowq.protocol.ids import SESSION_BITS
+from shadowq_tools.backup import succession
 from shadowq_tools.backup.check_and_prune import damaged_chunks
 from shadowq_tools.backup.create import read_catalog
 from shadowq_tools.backup.errors import BackupError, DamagedError
-from shadowq_tools.backup.new_records import placed_anywhere, renamed
+from shadowq_tools.backup.manifest import Manifest
+from shadowq_tools.backup.new_records import placed_anywhere, placed_as, renamed
 from shadowq_tools.backup.repository import Repository
 from shadowq_tools.backup.restore_plan import Plan, ShardPlan, Wish, make_plan
 from shadowq_tools.backup.work import Work
@@ -34,16 +40,19 @@ from shadowq_tools.backup.work import Work
 GO_ON = "rerun the command with the same backup, or discard the remaining queues with shadowq restore --abort"
 T = TypeVar("T")
 
-RECORDS_PER_REQUEST_MAX = 50
-
 
 class Restored(NamedTuple):
-    """``queues``: the number of messages of each, by its new name. ``done_before``: by an earlier command."""
+    """``queues``: the number of messages of each, by its new name. ``done_before``: by an earlier command.
+
+    ``revoked``: the access keys and operators that are left out. ``owns_place``: the cluster may back up there.
+    """
 
     plan: Plan
     queues: dict[str, int | None]
     done_before: list[str]
     access_records: int
+    revoked: list[str]
+    owns_place: bool
 
 
 def restore(admin: AdminClient, repository: Repository, wish: Wish, work: Work, *, dry_run: bool = False) -> Restored:
@@ -82,6 +91,15 @@ class _Restorer:
         self._left = [queue for queue in plan.queues if origins.get(plan.names[queue.name]) != self._origin(queue)]
         self._ids = {queue.queue_id: f"{secrets.randbits(SESSION_BITS):016x}" for queue in self._left}
         self._chunks = [one for queue in self._left for shard in queue.shard_keys for one in plan.shards[shard].chunks]
+        self._credentials: dict[str, Credential] = {}
+        self._revoked: set[str] = set()
+        self._skipped: list[str] = []
+        self._owns_place = True
+        if wish.is_whole:
+            later, record = list(repository.newest_first(after=self.backup)), succession.read_record(admin)
+            self._owns_place = succession.is_own([*later, plan.manifest][0], catalog, record)
+            if not wish.without_keys:
+                self._plan_access(later, record)
 
     def _origin(self, queue: QueueMetadata) -> str:
         return f"{self._plan.cut}/{queue.queue_id}"
@@ -101,6 +119,7 @@ class _Restorer:
                 f"a full restore needs an empty cluster, and this one has queue {others[0]}: choose queues with "
                 "--queue, or other names with --suffix"
             )
+        self._check_subscribers()
         for queue in self._left:
             self._post(routes.RESTORE_RESERVE({"check": "1"}, encode(self._record(queue, queue))))
         self._restore_access(check=1)
@@ -112,26 +131,48 @@ class _Restorer:
         names = [self._plan.names[queue.name] for queue in self._left]
         done_before = sorted(set(self._plan.names.values()) - set(names))
         if dry_run:
-            return Restored(self._plan, dict.fromkeys(names), done_before, 0)
+            return Restored(self._plan, dict.fromkeys(names), done_before, 0, self._skipped, self._owns_place)
+        succession.repeat_revocations(self._admin, self._revoked, self._catalog)
         for queue in self._left:
             self._post(routes.RESTORE_RESERVE({}, encode(self._record(queue, queue))))
         counts = self._work.each("restoring", len(self._chunks), self._left, self._restore_queue)
-        return Restored(self._plan, dict(zip(names, counts, strict=True)), done_before, self._restore_access(check=0))
+        queues, added = dict(zip(names, counts, strict=True)), self._restore_access(check=0)
+        return Restored(self._plan, {**queues}, done_before, added, self._skipped, self._owns_place)
+
+    def _check_subscribers(self) -> None:
+        """A queue or topic that appears before its subscribers would drop the copies that waited for them."""
+        plan, catalog = self._plan, self._catalog
+        missing = {queue.name for queue in plan.manifest.queues}
+        missing -= {*plan.names.values(), *catalog.restoring, *(queue.name for queue in catalog.queues)}
+        for queue in self._left:
+            attributes = self._record(queue, queue).attributes
+            targets = {one.queue for one in subscribers_of(attributes.get(COPY_TO, ""))}
+            targets.update(name for one in subscriptions_of(attributes) for name in (one.queue, one.fallback))
+            if lacking := sorted(targets & missing):
+                raise BackupError(
+                    f"{queue.name} would drop its copies for {', '.join(lacking)}: restore those too, with --queue, "
+                    "or restore it under another name with --as"
+                )
+
+    def _plan_access(self, later: list[Manifest], record: BackupRecord | None) -> None:
+        manifest, held = self._plan.manifest, self._catalog.access.credentials()
+        self._revoked = set(self._catalog.access.revoked).union(*(one.access.revoked for one in (manifest, *later)))
+        self._credentials = succession.still_valid(manifest, later, self._catalog, record, self._revoked)
+        for key, one in manifest.access.credentials().items():
+            if key not in self._credentials and any(fnmatchcase(key.partition("/")[2], it) for it in self._wish.revive):
+                self._credentials[key] = replace(one, created_ms=self._catalog.unix_ms)  # It is a new credential.
+            elif key not in self._credentials and key not in held:
+                self._skipped.append(key.partition("/")[2])
 
     def _restore_access(self, *, check: int) -> int:
-        if not self._wish.is_whole or self._wish.without_keys:
-            return 0
-        keys, operators = self._plan.manifest.access.keys, list(self._plan.manifest.access.operators.items())
-        added = 0
-        for start in range(0, max(len(keys), len(operators)), RECORDS_PER_REQUEST_MAX):
-            some = slice(start, start + RECORDS_PER_REQUEST_MAX)
-            access = Access(keys[some], dict(operators[some]))
-            added += self._post(routes.RESTORE_ACCESS({"check": str(check)}, encode(access)))
-        return added
+        return sum(
+            self._post(routes.RESTORE_ACCESS({"check": str(check)}, encode(Access.of(dict(some)))))
+            for some in succession.in_requests(list(self._credentials.items()))
+        )
 
     def _record(self, queue: QueueMetadata, then: QueueMetadata) -> QueueMetadata:
         """The new queue's record. ``then``: the former one at the time to which it goes back."""
-        record = renamed(replace(then, name=queue.name), self._plan.names)
+        record = renamed(replace(placed_as(then, queue), name=queue.name), self._plan.names)
         record = placed_anywhere(record) if self._wish.anywhere else record
         return replace(
             record,

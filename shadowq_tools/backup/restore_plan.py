@@ -9,7 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 from fnmatch import fnmatchcase
+from itertools import islice
 from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
@@ -30,6 +33,7 @@ class Wish(NamedTuple):
     """``backup``, ``at_ms``: with neither, the newest backup. ``queues``: patterns of names; none means all.
 
     ``name``: the new name of the only queue. ``anywhere``: without what the queues say about their placement.
+    ``revive``: patterns of access keys and operators that are restored although they were revoked.
     """
 
     backup: int | None = None
@@ -40,6 +44,7 @@ class Wish(NamedTuple):
     anywhere: bool = False
     without_keys: bool = False
     only_keys: bool = False
+    revive: tuple[str, ...] = ()
 
     @property
     def is_whole(self) -> bool:
@@ -92,7 +97,11 @@ def make_plan(repository: Repository, wish: Wish) -> Plan:
                 f"no backup has the log of queue {queue.name} at that time: choose a backup with --backup "
                 f"({manifest.number} is the next one), or other queues with --queue"
             )
-    warnings = manifest.warnings + [text for name, text in deleted.items() if _is_wanted(name, wish)]
+    warnings = replace(manifest, withheld=[name for name in manifest.withheld if _is_wanted(name, wish)]).all_warnings
+    warnings += [text for name, text in deleted.items() if _is_wanted(name, wish)]
+    if not (present or wish.only_keys):
+        others = (one.number for one in repository.newest_first() if one.queues)
+        warnings += [f"backup {manifest.number} has no queues: try --backup {one}" for one in islice(others, 1)]
     names = _names(queues, wish)
     return Plan(manifest, cut, queues, names, shards, [*warnings, *_without_subscribers(queues, names, present)])
 
@@ -104,8 +113,7 @@ def _without_subscribers(
     omitted = {queue.name for queue in present} - names.keys()
     for queue in queues:
         if others := [one.queue for one in subscriptions_of(queue.attributes) if one.queue in omitted]:
-            fate = "are dropped if the queue does not exist yet, and may be duplicates if it does"
-            fate = fate if names[queue.name] == queue.name else "are not restored"
+            fate = "may be duplicates" if names[queue.name] == queue.name else "are not restored"
             yield f"{queue.name} is restored without its subscribers {', '.join(others)}: copies that waited {fate}"
 
 

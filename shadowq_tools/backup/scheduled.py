@@ -15,9 +15,8 @@ from dataclasses import dataclass, field
 import msgspec
 
 from distribution_manager.admin.backup_messages import decode
-from shadowq.admin import routes
 from shadowq.admin.backup import BackupRecord
-from shadowq.client.admin import AdminClient, ClusterError
+from shadowq.client.admin import AdminClient
 from shadowq.now import utc_text
 from shadowq.protocol.commands import encode
 from shadowq.protocol.errors import ShadowQError
@@ -25,9 +24,11 @@ from shadowq.telemetry.logs import printable
 from shadowq_tools.backup import check_and_prune, etcd_snapshots
 from shadowq_tools.backup.check_and_prune import DAY_MS, Keep
 from shadowq_tools.backup.create import create, lost_messages, report
-from shadowq_tools.backup.errors import DamagedError, LockedError, RestoreFirstError
+from shadowq_tools.backup.errors import BackupError, DamagedError, LockedError, RestoreFirstError
 from shadowq_tools.backup.lock import Lock
 from shadowq_tools.backup.repository import Repository
+from shadowq_tools.backup.succession import read_record
+from shadowq_tools.backup.targets import DirectoryTarget
 from shadowq_tools.backup.work import Work
 
 SLACK_MS_MAX = 90_000
@@ -48,13 +49,17 @@ class _Check(msgspec.Struct, frozen=True):
 
 @dataclass
 class Round:
-    """``etcd``: the URLs of its members. ``notes``, ``warnings`` and ``errors`` are the outcome, in lines."""
+    """``etcd``: the URLs of its members. ``region``: see create.
+
+    ``notes``, ``warnings`` and ``errors`` are the outcome, in lines.
+    """
 
     admin: AdminClient
     work: Work
     every_ms: int
     keep: Keep
     etcd: list[str]
+    region: str = ""
     notes: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     errors: list[str] = field(default_factory=list)
@@ -85,11 +90,10 @@ class Round:
         self.notes.append(note)
 
     def _run(self, repository: Repository) -> None:
+        record = read_record(self.admin)  # before the repository is read: another host may add a backup meanwhile
+        _check_mounted(repository, record)
         with Lock(repository.target):  # even with nothing to do, a host learns that it cannot write
             pass
-        record: BackupRecord | None = None
-        with suppress(ClusterError):  # before the repository is read: another host may add a backup meanwhile
-            record = self.admin.call(routes.BACKUP_RECORD())
         newest_ms = 0
         with suppress(DamagedError):  # none, or create will say what to do
             newest_ms = repository.manifest(max(repository.numbers(needed=False), default=0)).unix_ms
@@ -98,27 +102,32 @@ class Round:
         if _is_within(newest_ms, self.every_ms) and not is_new:
             self._give_way(f"nothing to do: the newest backup is of {utc_text(newest_ms)}")
             return
-        self._create(repository, forgot=record is not None and _newest_known_ms(record) < newest_ms)
+        is_good = self._create(repository)
         if record and record.get("place") == _place(repository) and record.get("written_ms", 0) > newest_ms:
             self.errors.append(
                 f"{repository.target} lacks the scheduled backup of {utc_text(record['written_ms'])}, so the hosts "
                 "do not see the same storage: mount one shared directory on all of them, or use a bucket"
             )
-        for step in (self._save_etcd,) if self.warnings else (self._prune, self._save_etcd, self._check):
+        for step in (self._prune, self._save_etcd, self._check) if is_good else (self._save_etcd,):
             with self._step():
                 step(repository)
         self.warnings += filter(None, [_last_check(repository).damage])
 
-    def _create(self, repository: Repository, *, full: bool = False, forgot: bool = False) -> None:
-        manifest, _ = create(self.admin, repository, self.work, full=full, forgot=forgot)
+    def _create(self, repository: Repository, *, full: bool = False) -> bool:
+        """Returns whether the backup is a good one."""
+        manifest, _ = create(self.admin, repository, self.work, full=full, region=self.region)
         self.notes.append(f"made {'full ' * full}backup {manifest.number} of {utc_text(manifest.unix_ms)}")
-        self.warnings += [*manifest.warnings, *lost_messages(self.admin)]
+        lost = lost_messages(self.admin)
+        self.warnings += [one for one in (*manifest.all_warnings, *lost) if one not in self.warnings]
+        is_good = not (manifest.warnings or lost)
         written: BackupRecord = {"place": _place(repository), "written_ms": manifest.unix_ms}
-        report(self.admin, written if self.warnings else {**written, "good_ms": manifest.unix_ms})
+        report(self.admin, {**written, "good_ms": manifest.unix_ms} if is_good else written)
+        return is_good
 
     def _prune(self, repository: Repository) -> None:
         kept, removed = check_and_prune.prune(repository, self.keep, self.work)
         self.notes.append(f"backups kept: {len(kept)}, removed: {len(removed)}")
+        self.notes += [check_and_prune.FREES_NOTHING] if repository.target.keeps_removed else []
 
     def _save_etcd(self, repository: Repository) -> None:
         if self.etcd and not any(_is_within(unix_ms, DAY_MS) for unix_ms in etcd_snapshots.times(repository)):
@@ -144,8 +153,16 @@ class Round:
             repository.write(LAST_CHECK, encode(last))
 
 
-def _newest_known_ms(record: BackupRecord) -> int:
-    return max(record.get("good_ms", 0), record.get("written_ms", 0), record.get("restored_ms", 0))
+def _check_mounted(repository: Repository, record: BackupRecord | None) -> None:
+    """Backups that are written under a mount point fill the host's disk, and vanish when it is mounted."""
+    target = repository.target
+    if not isinstance(target, DirectoryTarget) or repository.numbers(needed=False):
+        return
+    if target.awaits_mount() or (record and record.get("place") == _place(repository)):
+        raise BackupError(
+            f"{target} is not mounted, or has lost its backups: mount the same directory on all hosts. To begin anew "
+            "there, run shadowq backup create once"
+        )
 
 
 def _last_check(repository: Repository) -> _Check:

@@ -19,11 +19,16 @@ from shadowq_tools.backup.errors import BackupError
 
 PARTIAL = "partial-"
 """Files that are being written. A killed process leaves them behind."""
+FSTAB, MOUNTS = Path("/etc/fstab"), Path("/proc/self/mounts")
 MAKE_ROOM = "free space there, for example with shadowq backup prune"
 
 
 class Target(Protocol):
     """Threads may share it. Methods raise BackupError. ``str`` names it for people."""
+
+    @property
+    def keeps_removed(self) -> bool:
+        """Whether it has turned out that removing frees no space, as far as can be seen."""
 
     def put(self, name: str, data: bytes) -> None: ...
 
@@ -38,11 +43,19 @@ class Target(Protocol):
 
 
 class DirectoryTarget:
+    keeps_removed = False
+
     def __init__(self, root: Path) -> None:
         self._root = root
 
     def __str__(self) -> str:
         return str(self._root)
+
+    def awaits_mount(self) -> bool:
+        """Whether it lies under a mount point that fstab names, and on which nothing is mounted."""
+        mounted, root = _mount_points(MOUNTS), self._root.resolve()
+        awaited = _mount_points(FSTAB) - mounted - {Path("/")}
+        return bool(mounted) and any(map(root.is_relative_to, awaited))
 
     def put(self, name: str, data: bytes) -> None:
         path, partial = self._root / name, self._root / f"{PARTIAL}{secrets.token_hex(8)}"
@@ -86,6 +99,13 @@ class DirectoryTarget:
         except OSError as error:
             advice = MAKE_ROOM if error.errno in {errno.ENOSPC, errno.EDQUOT} else "check the path and its permissions"
             raise BackupError(f"cannot {verb} {self} ({error.strerror}): {advice}") from error
+
+
+def _mount_points(table: Path) -> set[Path]:
+    with suppress(OSError):
+        rows = (line.partition("#")[0].split() for line in table.read_text(errors="replace").splitlines())
+        return {Path(row[1].replace(r"\040", " ")) for row in rows if row[1:] and row[1].startswith("/")}
+    return set()
 
 
 def _entries(folder: Path) -> list[Path]:

@@ -15,7 +15,7 @@ from shadowq.now import utc_text
 from shadowq.protocol.limits import MIB
 from shadowq.text.terminal import FAILED, fail, notify
 from shadowq_tools.backup import check_and_prune, etcd_snapshots
-from shadowq_tools.backup.create import create, lost_messages, report
+from shadowq_tools.backup.create import ANY_REGION, create, lost_messages, report
 from shadowq_tools.backup.errors import BackupError, DamagedError
 from shadowq_tools.backup.key_file import read_spellings
 from shadowq_tools.backup.manifest import Manifest
@@ -23,6 +23,7 @@ from shadowq_tools.backup.repository import Repository, open_repository
 from shadowq_tools.backup.restore import GO_ON, abort, restore
 from shadowq_tools.backup.restore_plan import Wish
 from shadowq_tools.backup.scheduled import Round
+from shadowq_tools.backup.succession import TAKE_OVER
 from shadowq_tools.backup.targets import DirectoryTarget
 from shadowq_tools.backup.work import Work
 from shadowq_tools.cli.arguments import (
@@ -49,6 +50,8 @@ def add_commands(commands: Any) -> None:
     new.add_argument(
         "--survivors", action="store_true", help="before shadowq recover: copy what the reachable replicas have"
     )
+    new.add_argument("--take-over", action="store_true", help="make the place of a lost cluster this cluster's")
+    _add_region(new)
     add_manager_options(new)
     _add_round(add_local_command(actions, "run", run_round, "for timers: back up, prune and check, if that is due"))
 
@@ -84,7 +87,13 @@ def _add_round(command: argparse.ArgumentParser) -> None:
     ):
         command.add_argument(flag, type=kind, default=default, metavar="N", help=f"{text} (default: {default})")
     command.add_argument("--etcd", default="", metavar="URL,...", help="save a daily snapshot of etcd, with etcdctl")
+    _add_region(command)
     add_manager_options(command)
+
+
+def _add_region(command: argparse.ArgumentParser) -> None:
+    text = f"where PLACE is: queues whose AllowedRegions lack it are left out. '{ANY_REGION}' consents for all queues"
+    command.add_argument("--place-region", default="", metavar="REGION", help=text)
 
 
 def _add_restore(command: argparse.ArgumentParser) -> None:
@@ -104,7 +113,10 @@ def _add_restore(command: argparse.ArgumentParser) -> None:
     names = command.add_mutually_exclusive_group()
     names.add_argument("--as", dest="name", default="", metavar="NAME", help="the new name of a single queue")
     names.add_argument("--suffix", default="", metavar="TEXT", help="add this to each name, as in --suffix=-old")
-    command.add_argument("--anywhere", action="store_true", help="drop the queues' ShadowFactor and their regions")
+    command.add_argument("--anywhere", action="store_true", help="drop the queues' ShadowFactor and AllowedRegions")
+    command.add_argument(
+        "--revive", action="append", default=[], metavar="NAME", help="also this revoked key or operator; as --queue"
+    )
     keys = command.add_mutually_exclusive_group()
     keys.add_argument("--without-keys", action="store_true", help="skip access keys and operators")
     keys.add_argument("--only-keys", action="store_true", help="restore only access keys and operators, and no queue")
@@ -176,7 +188,7 @@ def _shown(manifest: Manifest) -> Record:
         "queues": queues,
         "messages": sum(queues.values()),
         "access_keys": len(manifest.access.keys),
-        "warnings": manifest.warnings,
+        "warnings": manifest.all_warnings,
     }
 
 
@@ -195,7 +207,13 @@ def run_create(options: argparse.Namespace) -> int:
     admin = admin_client(options)
     with _working() as work:
         manifest, written_bytes = create(
-            admin, _repository(options), work, full=options.full, survivors=options.survivors
+            admin,
+            _repository(options),
+            work,
+            full=options.full,
+            survivors=options.survivors,
+            take_over=options.take_over,
+            region=options.place_region,
         )
     shown = _shown(manifest) | {"written_bytes": written_bytes}
     text = (
@@ -203,16 +221,16 @@ def run_create(options: argparse.Namespace) -> int:
         f"messages, {shown['access_keys']:,} access keys; {written_bytes / MIB:,.1f} MiB written and read back"
     )
     print_result(options, shown, text)
-    if not (warnings := [*manifest.warnings, *lost_messages(admin)]):  # a backup of survivors always has one
+    if not ((lost := lost_messages(admin)) or manifest.warnings):  # a backup of survivors always has one
         report(admin, {"good_ms": manifest.unix_ms})
-    return _warn(warnings)
+    return _warn([*manifest.all_warnings, *lost])
 
 
 def run_round(options: argparse.Namespace) -> int:
     options.goes_on = "the next round does the rest"
     keep, etcd = check_and_prune.Keep(options.keep_last, options.keep_daily), options.etcd.replace(",", " ").split()
     with _working() as work:
-        done = Round(admin_client(options), work, options.every_s * 1000, keep, etcd)
+        done = Round(admin_client(options), work, options.every_s * 1000, keep, etcd, options.place_region)
         done.run(lambda: _repository(options))
     print_result(
         options, {"notes": done.notes, "warnings": done.warnings, "errors": done.errors}, "\n".join(done.notes)
@@ -277,7 +295,9 @@ def run_prune(options: argparse.Namespace) -> int:
     options.goes_on = "the backups that are left are complete. Rerun the command to free the space"
     keep = check_and_prune.Keep(options.keep_last, options.keep_daily)
     with _working() as work:
-        kept, removed = check_and_prune.prune(_repository(options), keep, work, dry_run=options.dry_run)
+        kept, removed = check_and_prune.prune(repository := _repository(options), keep, work, dry_run=options.dry_run)
+    if repository.target.keeps_removed:
+        notify(check_and_prune.FREES_NOTHING)
     text = f"{'would remove' if options.dry_run else 'removed'}: {_listed(removed)}\nkept: {_listed(kept)}"
     print_result(options, {"kept": kept, "removed": removed, "dry_run": options.dry_run}, text)
     return 0
@@ -292,6 +312,8 @@ def run_restore(options: argparse.Namespace) -> int:
         return 0
     if options.only_keys and (options.queue or options.name or options.suffix):
         return fail("--only-keys restores no queue: omit --queue, --as and --suffix")
+    if options.revive and (options.queue or options.name or options.suffix or options.without_keys):
+        return fail("--revive needs a restore of keys: omit --queue, --as, --suffix and --without-keys")
     repository, queues = _repository(options), tuple(options.queue)
     wish = Wish(
         options.backup,
@@ -302,6 +324,7 @@ def run_restore(options: argparse.Namespace) -> int:
         options.anywhere,
         options.without_keys,
         options.only_keys,
+        tuple(options.revive),
     )
     options.goes_on = GO_ON
     with _working() as work:
@@ -311,6 +334,10 @@ def run_restore(options: argparse.Namespace) -> int:
     lines += [f"  {name}" if count is None else f"  {name}: {count:,} messages" for name, count in done.queues.items()]
     lines += [f"  {name}: unchanged, since it was restored before" for name in done.done_before]
     lines += [f"  access keys and operators: {done.access_records}"] if done.access_records or wish.only_keys else []
+    if done.revoked:
+        lines.append(f"left out, since they were revoked (--revive NAME overrides that): {_listed(done.revoked)}")
+    if not done.owns_place:
+        lines.append(f"this cluster makes no backups into that place, which is another's: {TAKE_OVER}")
     if done.access_records and not options.dry_run:  # keys that are missing from now on were revoked, not lost
         report(admin_client(options), {"restored_ms": done.plan.manifest.unix_ms})
     shown = {
@@ -319,6 +346,7 @@ def run_restore(options: argparse.Namespace) -> int:
         "queues": done.queues,
         "restored_before": done.done_before,
         "access_records": done.access_records,
+        "revoked": done.revoked,
         "warnings": done.plan.warnings,
         "dry_run": options.dry_run,
     }

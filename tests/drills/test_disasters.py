@@ -416,7 +416,7 @@ def test_everything_is_lost(site: Site) -> None:
     site.run(BACK_UP)
     for machine in site.machines[:3]:
         machine.power_off()
-    assert len(restore.splitlines()) == 3
+    assert len(restore.splitlines()) == 4
     site.run(f"{restore}GOOD=q6.example.org")
     site.wait_until_complete()
     shop.sqs = site.client(site.machines[5])

@@ -7,6 +7,8 @@ import os
 import secrets
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -16,13 +18,17 @@ import pytest
 from botocore.exceptions import ClientError
 from msgspec.structs import replace
 
+from distribution_manager.admin.backup_messages import Mark, decode
 from shadowq.admin import routes
-from shadowq.client.admin import AdminClient
+from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.protocol.commands import Accept, Settle, decode_entry
+from shadowq.telemetry.logs import time_text
 from shadowq_tools.backup import shard_copier
+from shadowq_tools.backup.create import read_catalog
 from shadowq_tools.backup.repository import chunk_name, writing
 from shadowq_tools.backup.restore_plan import SHARDS_APART_MS_MAX
 from shadowq_tools.backup.shard_copier import ShardCopier
+from shadowq_tools.cli.recover_import import import_files
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.backups import Place, s3_server, shadowq
 from tests.integration.test_redrive import ARN, client
@@ -129,7 +135,6 @@ def test_a_deleted_queue_is_back_with_order_and_deduplication_but_old_receipts_a
     assert "full restore needs an empty cluster" in place.restore(status=1)
     assert "only for a FIFO queue" in place.restore("--as", "q", status=1)
     queues.call("delete_queue", "q.fifo")
-    assert "restore first" in place.backup("create", status=1)
     assert (place.restore("--dry-run")["queues"], queues.names()) == ({"q.fifo": None}, [])
 
     assert place.restore()["queues"] == {"q.fifo": 3}
@@ -142,18 +147,114 @@ def test_a_deleted_queue_is_back_with_order_and_deduplication_but_old_receipts_a
     assert place.restore("--suffix=-again")["queues"] == {"q-again.fifo": 3}
 
 
-def test_a_timer_hides_neither_a_deleted_queue_nor_those_that_are_not_restored_yet(
-    queues: Queues, place: Place
+def test_backups_go_on_when_all_queues_are_replaced_and_the_last_one_before_stays(queues: Queues, place: Place) -> None:
+    round_ = partial(place.backup, "run", "--every-s", 0, "--keep-last", 1, "--keep-daily", 1)
+    queues.create("trial", "x")
+    round_()
+    queues.call("delete_queue", "trial")
+    round_()
+    assert place.restore(status=3)["warnings"] == ["backup 2 has no queues: try --backup 1"]
+    queues.create("payments", "y")
+    round_()
+    round_()
+    saved = [one["queues"] for one in place.backup("list")]
+    assert (saved[0], saved[-1]) == ({"trial": 1}, {"payments": 1})
+    assert 2 not in place.repository.numbers()
+    assert "restore it with --backup 1" in place.restore("--queue", "trial", status=1)
+
+
+def test_a_queue_leaves_its_allowed_regions_only_with_consent(
+    cluster: LocalCluster, queues: Queues, place: Place
 ) -> None:
-    for name in "ab":
-        queues.create(name)
+    round_ = partial(place.backup, "run", "--every-s", 0, "--keep-last", 1, "--keep-daily", 1)
+    queues.create("free", "x")
+    queues.create("bound", "SECRET", AllowedRegions="near,far")
+    for more in (), ("--place-region", "elsewhere"):
+        done = round_(*more, status=3)
+        assert done["warnings"][0].startswith("queue bound is left out")
+        assert done["notes"][1].startswith("backups kept")
+    repository, record = place.repository, cluster.admin.call(routes.BACKUP_RECORD())
+    assert not any(b"SECRET" in repository.read(chunk_name(chunk)) for chunk in repository.chunks())
+    assert (record["good_ms"], "--place-region" in record["problem"]) == (repository.manifest(2).unix_ms, True)
+    assert "bound is left out" in place.restore("--suffix=2", "--dry-run", status=3)["warnings"][0]
+    for region in "far", "any":
+        assert place.backup("create", "--place-region", region)["queues"] == {"bound": 1, "free": 1}
+    place.restore("--queue", "bound", "--as", "again")
+    assert set(queues.attributes("again")["AllowedRegions"].split(",")) == {"near", "far"}
+
+
+def test_revocations_outlast_restores_unless_they_are_named(cluster: LocalCluster, place: Place) -> None:
+    admin, data = cluster.admin, ("--data", cluster.data_dir)
+    key = shadowq("keys", "create", "contractor", "--allow", "*:*", *data)["AccessKeyId"]
+    admin.add_operator("ann", {"role": "look", "token_sha256": "0" * 64})
     place.backup("create")
-    for name in "ab":
+    admin.revoke_access_key(key)
+    admin.remove_operator("ann")
+    done = place.restore("--only-keys")
+    assert (done["access_records"], done["revoked"]) == (0, [key, "ann"])
+    admin.add_operator("ann", {"role": "look", "token_sha256": "1" * 64})
+    assert place.restore("--only-keys", "--revive", key)["access_records"] == 1
+    place.backup("create")
+    place.backup("create")
+    assert place.repository.manifest(3).access.credentials().keys() == {f"keys/{key}", "operators/ann"}
+    admin.revoke_access_key(key)
+    admin.remove_operator("ann")
+
+
+def test_a_sealed_queue_can_be_copied(cluster: LocalCluster, queues: Queues) -> None:
+    """Without etcd, a deletion seals the queue and gets no further."""
+    queues.create("q", "x")
+    (queue,), url = read_catalog(cluster.admin).queues, queues.sqs.get_queue_url(QueueName="q")["QueueUrl"]
+
+    def is_sealed() -> bool:
+        try:
+            queues.sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["All"])
+        except queues.sqs.exceptions.QueueDoesNotExist:
+            return True
+        return False
+
+    def marked() -> Mark | None:
+        with suppress(ClusterError):
+            return decode(cluster.admin.call(routes.BACKUP_MARK({"shard": queue.home})), Mark)
+        return None
+
+    with ThreadPoolExecutor() as pool:
+        cluster.freeze("etcd")
+        try:
+            pool.submit(queues.sqs.delete_queue, QueueUrl=url)
+            until(is_sealed)
+            mark = until(marked)
+        finally:
+            cluster.resume("etcd")
+    until(lambda: not queues.names())
+    assert (mark.deleted, mark.messages, len(mark.nodes)) == (False, 1, 1)
+
+
+def test_a_source_of_copies_is_not_restored_before_its_subscribers(queues: Queues, place: Place) -> None:
+    queues.create("mail")
+    queues.create("orders", CopyTo="mail")
+    place.backup("create")
+    for name in "orders", "mail":
         queues.call("delete_queue", name)
-    place.restore("--queue", "a")
-    assert "such as b: restore first" in place.backup("create", status=1)
-    place.backup("create", "--full")
-    assert "restore it with --backup 1" in place.restore("--queue", "b", status=1)
+    assert "would drop its copies for mail" in place.restore("--queue", "orders", status=1)
+    for name in "mail", "orders":
+        place.restore("--queue", name)
+
+
+def test_an_import_keeps_delays_and_trace_headers(cluster: LocalCluster, queues: Queues, tmp_path: Path) -> None:
+    queues.create("q")
+    line = {"queue": "q", "number": 1, "attributes": {}, "group": None, "deduplication_id": None, "on_its_way_to": None}
+    later, task = time_text(time.time() + 600), {"shadowq.delay-seconds": {"type": "Number", "value": "86400"}}
+    lines = [
+        {"id": "1", "body": "later", "state": "delayed", "until": later},
+        {"id": "2", "body": "task", "state": "delayed", "until": later, "attributes": task},
+        {"id": "3", "body": "due", "state": "waiting", "attributes": task, "trace_header": "Root=1-2-3"},
+    ]
+    (tmp_path / "lines").write_text("\n".join(json.dumps(line | one) for one in lines))
+    assert import_files(cluster.admin, [tmp_path / "lines"]) == (3, 0)
+    found = queues.call("receive_message", "q", MaxNumberOfMessages=10, AttributeNames=["AWSTraceHeader"])["Messages"]
+    assert [(one["Body"], one["Attributes"]) for one in found] == [("due", {"AWSTraceHeader": "Root=1-2-3"})]
+    assert queues.attributes("q")["ApproximateNumberOfMessagesDelayed"] == "2"
 
 
 @pytest.mark.long

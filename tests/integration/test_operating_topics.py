@@ -178,7 +178,7 @@ def saved(cluster: LocalCluster, clients: Clients, tmp_path_factory: pytest.Temp
     clients.subscribe("shop", "shop-quick", **RAW)
     clients.subscribe("shop", "shop-stuck", only_in="lonely")
     clients.subscribe("shop", "outside", only_in="lonely")
-    place.backup("create")
+    place.backup("create", "--place-region", "any")
     saved_s = time.time()
     cluster.kill("node-lonely")
     attributes = {"SECRET": {"DataType": "String", "StringValue": "SECRET"}}
@@ -192,7 +192,7 @@ def saved(cluster: LocalCluster, clients: Clients, tmp_path_factory: pytest.Temp
     moment = datetime.now(UTC).isoformat()
     cluster.restart("node-lonely")
     assert delivered(clients, "shop", "shop-quick", "shop-stuck", "outside") == [BODIES] * 3
-    place.backup("create")
+    place.backup("create", "--place-region", "any")
     return Saved(partial(place.restore, "--at", moment), found)
 
 

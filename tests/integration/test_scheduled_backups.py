@@ -72,9 +72,9 @@ def test_rounds_save_queues_and_etcd_and_the_cluster_knows_it(
     assert b"orders" in (tmp_path / "new/member/snap/db").read_bytes()
 
     place.path.rename(tmp_path / "disk of another host")
-    assert "do not see the same storage" in place.backup("run", status=1)
-    assert place.repository.numbers() == [1]
-    assert "do not see the same storage" in findings()["backup-failing"]
+    assert "is not mounted" in place.backup("run", status=1)
+    assert not place.path.exists()
+    assert "is not mounted" in findings()["backup-failing"]
     assert b"shadowq_backup_failing 1" in admin.get_bytes("/metrics")
 
     before_ms = admin.call(routes.BACKUP_RECORD())["good_ms"]
@@ -82,14 +82,19 @@ def test_rounds_save_queues_and_etcd_and_the_cluster_knows_it(
     assert admin.call(routes.BACKUP_RECORD())["good_ms"] == before_ms
     assert place.backup("create")["time_ms"] == admin.call(routes.BACKUP_RECORD())["good_ms"]
 
+    assert "has regular backups" in place.backup("create", "--survivors", status=1)
+
     cluster.kill("etcd")
     assert findings() == {}
 
 
-def test_the_empty_successor_of_a_lost_cluster_displaces_nothing(cluster: LocalCluster, tmp_path: Path) -> None:
+def test_a_successor_displaces_nothing_until_it_takes_over(cluster: LocalCluster, tmp_path: Path) -> None:
     place = Place(tmp_path, "--data", cluster.data_dir)
     cluster.admin.add_operator("ann", {"role": "look", "token_sha256": "0" * 64})
+    cluster.admin.add_operator("bob", {"role": "look", "token_sha256": "1" * 64})
     place.backup("run")
+    cluster.admin.remove_operator("bob")
+    place.backup("create")
     cluster.stop()
     files = place.files()
     with LocalCluster(tmp_path / "successor", regions=["near"], port=0) as successor:
@@ -97,6 +102,30 @@ def test_the_empty_successor_of_a_lost_cluster_displaces_nothing(cluster: LocalC
         (warning,) = place.backup("run", "--keep-last", 1, status=3)["warnings"]
         assert "restore first" in warning
         assert place.files() == files
-        place.restore()
-        assert place.backup("run")["notes"][0].startswith("made backup 2")
+        done = place.restore("--backup", 1)
+        assert (done["access_records"], done["revoked"]) == (1, ["bob"])
+        assert "--take-over" in place.backup("run", status=3)["warnings"][0]
+        assert "--take-over" in place.backup("create", "--full", status=1)
+        assert place.files() == files
+        place.backup("create", "--take-over")
+        assert place.backup("run", "--every-s", 0)["notes"][0].startswith("made backup 4")
         assert successor.admin.call(routes.BACKUP_RECORD())["problem"] == ""
+
+
+def test_backups_bring_revocations_to_an_etcd_from_a_snapshot(cluster: LocalCluster, tmp_path: Path) -> None:
+    place, etcd = Place(tmp_path, "--data", cluster.data_dir), cluster.data_dir / "etcd"
+    cluster.admin.add_operator("ann", {"role": "look", "token_sha256": "0" * 64})
+    cluster.kill("etcd")
+    shutil.copytree(etcd, tmp_path / "snapshot")
+    cluster.restart("etcd")
+    cluster.restart("manager-near")
+    cluster.admin.remove_operator("ann")
+    place.backup("create")
+    cluster.kill("etcd", "manager-near")
+    shutil.rmtree(etcd)
+    shutil.copytree(tmp_path / "snapshot", etcd)
+    for name in "etcd", "manager-near":
+        cluster.restart(name)
+    assert len(cluster.admin.call(routes.OPERATORS())["operators"]) == 1
+    place.backup("run", "--every-s", 0)
+    assert cluster.admin.call(routes.OPERATORS())["operators"] == []

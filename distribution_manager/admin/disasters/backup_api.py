@@ -23,11 +23,11 @@ from shadowq.admin import routes
 from shadowq.admin.backup import CatalogQuery, CopyQuery, MarkQuery
 from shadowq.net.copy_stream import pack_log
 from shadowq.protocol.commands import encode
-from shadowq.protocol.topics import is_topic
+from shadowq.protocol.recovery import origin
 from shadowq.runtime.slices import one_by_one
 
 NODE_SILENCE_SECONDS_MAX = 20.0
-_SAVED_PREFIXES = ("meta/", "keys/", "operators/", "restores/")
+_SAVED_PREFIXES = ("meta/", "keys/", "operators/", "restores/", "revoked/")
 
 
 class BackupApi(Handlers):
@@ -48,10 +48,13 @@ class BackupApi(Handlers):
             if item.key.startswith(_SAVED_PREFIXES):
                 found.learn(item)
         queues = sorted(found.queues.values(), key=lambda queue: queue.name)
-        access = Access(list(found.access_keys.values()), found.operators)
+        access = Access(list(found.access_keys.values()), found.operators, sorted(found.revoked))
         unreadable = [item.reason for item in found.unreadable.values()]
-        catalog = Catalog(unix_ms, self._core.env.version, queues, access, sorted(found.reservations), unreadable)
-        return encode(catalog)
+        restoring = sorted(found.reservations)
+        return encode(Catalog(unix_ms, self._core.env.version, queues, access, restoring, unreadable, self._stores()))
+
+    def _stores(self) -> list[str]:
+        return sorted(origin(link.welcome.incarnation) for link in self._core.env.links.nodes.values())
 
     async def _catalog_of_survivors(self) -> Catalog:
         """What this manager knows, and what a recovery would add to it."""
@@ -59,13 +62,15 @@ class BackupApi(Handlers):
         planned = (await survey(core, self._inspector, etcd_serves=False)).queues
         known, former = core.directory, core.recoveries.former
         queues = known.queues | {plan.queue.queue_id: plan.queue for plan in planned}
+        keys, operators = former.access_keys | known.access_keys, former.operators | known.operators
         return Catalog(
             unix_ms,
             self._core.env.version,
             sorted(queues.values(), key=lambda queue: queue.name),
-            Access(list((former.access_keys | known.access_keys).values()), former.operators | known.operators),
+            Access(list(keys.values()), operators, sorted(former.revoked | known.revoked)),
             sorted(known.reservations),
             [item.reason for item in known.unreadable.values()],
+            self._stores(),
         )
 
     @handles(routes.BACKUP_MARK)
@@ -89,10 +94,9 @@ class BackupApi(Handlers):
         answer = await self._driver.submit(shard, None)
         verdict, summary = answer.verdict, answer.summary
         if verdict is Verdict.GONE:
-            queue = None if env.directory.is_deleted(shard) else env.directory.metadata(shard)
-            if queue is not None and is_topic(queue.name):
-                raise RefusalError(409, "it is being deleted, and may still have copies to deliver")
-            return encode(Mark(env.unix_ms(), deleted=True))
+            if env.directory.is_deleted(shard) or env.directory.metadata(shard) is None:
+                return encode(Mark(env.unix_ms(), deleted=True))
+            return await self._mark_of_sealed(shard)
         if summary is None:
             raise RefusalError(409, "no quorum of its replicas answers")
         record = self._shard_record(shard)
@@ -106,6 +110,20 @@ class BackupApi(Handlers):
             raise RefusalError(503, "no reachable replica is up to date")
         mark = Mark(env.unix_ms(), summary.seq, sorted(nodes, key=env.distance_ms), summary.held + summary.outbox)
         return encode(mark)
+
+    async def _mark_of_sealed(self, shard: str) -> bytes:
+        """Its deletion may wait long for copies to be delivered. A replica that has applied the Seal has them all."""
+        record = self._shard_record(shard)
+        logs = [
+            (item.applied_seq, [node], item.messages)
+            for node, answer in (await self._inspector.inspect([shard], queue=True)).items()
+            if ReplicaId(node=node, incarnation=answer.incarnation) in record.replicas
+            for item in answer.shards
+            if item.queue and item.queue.sealed and not item.quarantined
+        ]
+        if not logs:
+            raise RefusalError(503, "it is being deleted, and no reachable replica is up to date")
+        return encode(Mark(self._core.env.unix_ms(), *max(logs)))
 
     @handles(routes.BACKUP_COPY)
     async def _copy(self, call: Call[CopyQuery]) -> bytes | web.StreamResponse:

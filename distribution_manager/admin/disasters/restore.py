@@ -35,6 +35,8 @@ from distribution_manager.core.cluster.records import (
     tombstone_key,
 )
 from distribution_manager.core.cluster.transactions import ABSENT, Compare, Outcome, Put, Remove, Transaction
+from distribution_manager.core.metadata import revocations
+from distribution_manager.core.metadata.etcd_cache import Directory
 from distribution_manager.core.placement.placement import NotEnoughRegionsError, placements
 from distribution_manager.core.placement.queue_preferences import preferences_of
 from distribution_manager.core.queue_config.queue_attributes import decode_queue
@@ -158,7 +160,7 @@ class RestoreApi(Handlers):
                 continue
         raise RejectedError(
             f"queue {queue.name} needs nodes with free space in {quorum(wanted)} of its regions: "
-            "start more nodes, or drop its ShadowFactor and its regions with --anywhere"
+            "start more nodes, or drop its ShadowFactor and its AllowedRegions with --anywhere"
         )
 
     # --- shards ----------------------------------------------------------------------------------------------------
@@ -224,13 +226,22 @@ class RestoreApi(Handlers):
 
     @handles(routes.RESTORE_ACCESS, _ERRORS)
     async def _access(self, call: Call[CheckQuery]) -> int:
-        """Adds those whose ids and names are free, and returns how many."""
+        """Repeats the revocations. Then adds those whose ids and names are free, and returns how many."""
         self._check_version()
         access, added = decode(call.body, Access), 0
-        puts = [Put(records.access_key_key(key.access_key_id), encode_record(self._usable(key))) for key in access.keys]
-        puts += [Put(records.operator_key(name), encode_record(record)) for name, record in access.operators.items()]
-        for put in () if call.query.get("check") == "1" else puts:
-            added += (await self._transact(Transaction([Compare(put.key, ABSENT)], [put], [put.key]))).succeeded
+        credentials = replace(access, keys=list(map(self._usable, access.keys))).credentials()
+        if call.query.get("check") == "1":
+            return 0
+        for name in access.revoked:
+            key, current = name.rpartition("/")[0], Directory()
+            current.outcome(await self._transact(Transaction([], [], [key])))
+            outcome = await self._transact(revocations.repeat(current, name))
+            if revocations.PREFIX + name not in outcome.found:
+                raise RejectedError(f"{key} has changed concurrently: try again")
+        for key, one in credentials.items():
+            absent = [key, *(revocations.PREFIX + name for name in revocations.names_against(key, one))]
+            compares = [Compare(other, ABSENT) for other in absent]
+            added += (await self._transact(Transaction(compares, [Put(key, encode_record(one))], [key]))).succeeded
         return added
 
     def _usable(self, key: AccessKeyRecord) -> AccessKeyRecord:

@@ -9,9 +9,13 @@ import hashlib
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
+from botocore import handlers
+from botocore.exceptions import ClientError
 
 from shadowq_tools.backup.bucket import DOWNLOAD_ATTEMPTS_MAX, BucketTarget
 from shadowq_tools.backup.errors import BackupError
+from shadowq_tools.backup.lock import Lock
+from tests.backups import s3_server
 
 
 @pytest.fixture(autouse=True)
@@ -67,3 +71,35 @@ async def test_a_broken_download_is_retried_but_not_for_ever() -> None:
         with pytest.raises(BackupError, match="broke off"):
             await asyncio.to_thread(target.get, "chunk")
         assert await asyncio.to_thread(target.get, "chunk") == b"whole"
+
+
+def test_a_versioned_bucket_frees_what_is_removed_unless_it_is_told_otherwise() -> None:
+    def use(prefix: str) -> tuple[list[str], int, bool]:
+        target = BucketTarget(f"s3://kept/{prefix}", s3.meta.endpoint_url)
+        with Lock(target):
+            for name in "etcd/1", "etcd/1", "etcd/10":
+                target.put(name, b"x")
+            target.remove("etcd/1")
+        assert list(target.find("")) == ["etcd/10"]
+        found = s3.list_object_versions(Bucket="kept", Prefix=prefix)
+        names = sorted(one["Key"].partition("/")[2][:7] for one in found["Versions"])
+        return names, len(found.get("DeleteMarkers", ())), target.keeps_removed
+
+    def deny(params: dict[str, str], **_: object) -> None:
+        if "VersionId" in params:
+            raise ClientError({"Error": {"Code": "AccessDenied"}}, "DeleteObject")
+
+    with s3_server() as s3, pytest.MonkeyPatch.context() as patch:
+        s3.create_bucket(Bucket="kept")
+        s3.put_bucket_versioning(Bucket="kept", VersioningConfiguration={"Status": "Enabled"})
+        rule = {
+            "Status": "Enabled",
+            "Filter": {"Prefix": "ruled/"},
+            "NoncurrentVersionExpiration": {"NoncurrentDays": 9},
+        }
+        s3.put_bucket_lifecycle_configuration(Bucket="kept", LifecycleConfiguration={"Rules": [rule]})
+        assert use("plain") == (["etcd/10"], 0, False)
+        assert use("ruled") == (["etcd/1", "etcd/1", "etcd/10"], 1, False)
+        patch.setattr(handlers, "BUILTIN_HANDLERS", [*handlers.BUILTIN_HANDLERS, ("provide-client-params.s3", deny)])
+        names, _, keeps_removed = use("protected")
+        assert (names.count("etcd/1"), keeps_removed) == (2, True)

@@ -7,12 +7,13 @@ import json
 import pytest
 from msgspec.structs import replace
 
+from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.queue_config.queue_attributes import redrive_policy
 from distribution_manager.core.queue_config.shard_layout import conflict
 from distribution_manager.core.queue_config.topic_attributes import Subscription, subscriptions_of
 from distribution_manager.queues.task_attribute_validation import check_combination
 from shadowq.protocol.versions import NEWEST
-from shadowq_tools.backup.new_records import renamed
+from shadowq_tools.backup.new_records import placed_as, renamed
 from tests.cluster.virtual_cluster import World
 
 POLICY = json.dumps({"deadLetterTargetArn": "arn:aws:sqs:us-east-1:000000000000:dead", "maxReceiveCount": 3})
@@ -55,3 +56,10 @@ def test_a_policy_tells_a_topic_from_a_queue_of_the_same_name(names: dict[str, s
     policy = '{{"Resource": "arn:aws:sqs:r:1:{}", "aws:SourceArn": "arn:aws:sns:r:1:{}"}}'
     queue = renamed(replace(World().queue, attributes={"Policy": policy.format("q", "q")}), names)
     assert queue.attributes == {"Policy": policy.format("new", topic)}
+
+
+def test_an_earlier_time_keeps_the_regions_that_are_allowed_since() -> None:
+    then = QueueMetadata("0" * 16, "q", {"PreferredPrimaryRegion": "us", "DelaySeconds": "5"})
+    later = QueueMetadata("0" * 16, "q", {"AllowedRegions": "eu"})
+    assert placed_as(then, later).attributes == {"AllowedRegions": "eu", "DelaySeconds": "5"}
+    assert placed_as(later, then) == later

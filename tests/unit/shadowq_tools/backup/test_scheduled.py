@@ -10,6 +10,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from distribution_manager.admin.backup_messages import Access, Catalog
 from distribution_manager.core.cluster.records import OperatorRecord
@@ -18,10 +19,12 @@ from shadowq.admin.route import Request
 from shadowq.client.admin import ClusterError
 from shadowq.protocol import versions
 from shadowq.protocol.commands import encode
-from shadowq_tools.backup import check_and_prune, etcd_snapshots, scheduled
+from shadowq_tools.backup import check_and_prune, etcd_snapshots, scheduled, targets
 from shadowq_tools.backup.check_and_prune import Keep
 from shadowq_tools.backup.errors import BackupError, LockedError
 from shadowq_tools.backup.lock import Lock
+from shadowq_tools.backup.manifest import Manifest
+from shadowq_tools.backup.succession import still_valid
 from shadowq_tools.backup.work import Work
 from shadowq_tools.cli import main
 from tests.backups import Place
@@ -41,7 +44,7 @@ class Site:
 
     def call(self, request: Request[Any]) -> Any:
         if request.route is routes.BACKUP_CATALOG:
-            return encode(Catalog(self.now_s * 1000, versions.NEWEST, [], self.access, [], []))
+            return encode(Catalog(self.now_s * 1000, versions.NEWEST, [], self.access, [], [], ["store"]))
         if request.route is routes.STORAGE:
             return {"nodes": [{"lost": self.lost}]}
         if self.record is None:
@@ -122,18 +125,47 @@ def test_after_lost_messages_nothing_is_pruned_and_no_backup_is_good(site: Site)
     assert (site.numbers, site.record["good_ms"]) == ([1, 2, 3, 4], good_ms)
 
 
-def test_access_that_went_with_etcd_is_not_displaced_but_revoked_access_is(site: Site) -> None:
+def test_access_that_went_with_etcd_is_carried_over_but_revoked_access_is_not(site: Site) -> None:
+    def saved() -> set[str]:
+        return set(next(site.place.repository.newest_first()).access.operators)
+
     site.round()
     snapshot = dict(site.record)
     site.access = Access(operators=dict.fromkeys(("ann", "bob"), OperatorRecord("look", "0" * 64)))
     site.round()
     del site.access.operators["bob"]
     for site.record in ({}, snapshot, snapshot):
-        assert "lacks 1 of the access keys and operators of backup 2" in site.round().warnings[0]
-    site.record["restored_ms"] = site.place.repository.manifest(2).unix_ms
-    for _ in range(2):
-        assert site.round().warnings == []
-        site.access = Access()
+        assert "lacks 1 of the access keys and operators" in site.round().warnings[0]
+        assert saved() == {"ann", "bob"}
+    site.record["restored_ms"] = site.now_s * 1000
+    assert (site.round().warnings, saved()) == ([], {"ann"})
+
+
+def test_before_version_6_a_missing_credential_counts_as_revoked_unless_etcd_has_forgotten() -> None:
+    ann = Access(operators={"ann": OperatorRecord("look", "0" * 64)})
+    backup = Manifest(versions.TOPICS, "0.5.0", 1, 1000, "cut", [], {}, ann, [])
+    catalog = Catalog(3000, versions.TOPICS, [], Access(), [], [])
+    assert still_valid(backup, [], catalog, {}, set()) == ann.credentials()
+    assert still_valid(backup, [], catalog, {"good_ms": 1000}, set()) == {}
+    assert still_valid(backup, [replace(backup, number=2, access=Access())], catalog, {}, set()) == {}
+
+
+def test_nothing_is_written_under_a_mount_point(site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in "FSTAB", "MOUNTS":
+        monkeypatch.setattr(targets, name, tmp_path / name)
+        (tmp_path / name).write_text("# a comment\n/dev/sda / ext4\n")
+    (tmp_path / "FSTAB").write_text(line := f"server:/saved {tmp_path.resolve()}/ nfs nofail 0 0\n")
+    assert "is not mounted" in site.round().errors[0] in site.record["problem"]
+    assert not site.place.path.exists()
+    (tmp_path / "MOUNTS").write_text(line)
+    assert site.round().errors == []
+
+
+def test_a_host_that_lacks_the_last_backup_says_so(site: Site) -> None:
+    site.round()
+    site.round()
+    (site.place.path / "backups/00000002").unlink()
+    assert "do not see the same storage" in site.round().errors[0]
 
 
 def test_a_host_that_cannot_write_says_so(site: Site) -> None:
