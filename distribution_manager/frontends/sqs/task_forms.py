@@ -2,9 +2,11 @@
 
     ReceiptHandle   <handle>#<text>           progress in ChangeMessageVisibility, the result in DeleteMessage
     ReceiptHandle   cancel:<reference>        DeleteMessage cancels a message that waits
+    ReceiptHandle   fail:<handle>#<JSON>      DeleteMessage makes a dead letter, with an "error" and a "traceback"
     AttributeNames  Status.<reference>        GetQueueAttributes tells a message's status
 
 A reference is a message id, a name, or a name, a space and a group id.
+Invariant: ``fail:`` never drops a message. A queue without a RedrivePolicy refuses it, and so does release 0.5.
 """
 
 from __future__ import annotations
@@ -18,11 +20,23 @@ from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.frontends.sqs.call import Call
 from distribution_manager.frontends.sqs.errors import invalid_parameter
 from distribution_manager.later import Later
-from distribution_manager.queues.results import RefusalReason
+from distribution_manager.queues.message_validation import unpack_attributes
+from distribution_manager.queues.results import Message, RefusalReason
+from shadowq.protocol.tasks import Course, WorkReport
+from shadowq.v1 import ERROR_BYTES_MAX, TRACEBACK_BYTES_MAX
+from shadowq.v1.texts import fitted
 
 CANCEL = "cancel:"
+FAIL = "fail:"
 STATUS = "Status."
 TEXT_MARK = "#"
+REDRIVEN = "shadowq.redriven"
+"""A message attribute for receives that name it. Celery's transport lifts the expiry of a task that has it."""
+
+
+class _Failure(msgspec.Struct, forbid_unknown_fields=True):
+    error: str
+    traceback: str = ""
 
 
 def split_texts(handles: list[str]) -> tuple[list[str], list[str]]:
@@ -36,6 +50,8 @@ def split_texts(handles: list[str]) -> tuple[list[str], list[str]]:
 def delete_or_cancel(call: Call, queue: QueueMetadata, handles: list[str]) -> Later[list[RefusalReason | None]]:
     if TEXT_MARK not in (joined := "".join(handles)) and CANCEL not in joined:
         return call.queues.delete(queue, handles, call.principal).then(call.consumer(queue).deleted)
+    if any(handle.startswith(FAIL) for handle in handles):
+        return _fail(call, queue, handles)
     cancelled = [_reference(handle, CANCEL) for handle in handles if handle.startswith(CANCEL)]
     if not cancelled:
         receipts, results = split_texts(handles)
@@ -43,6 +59,30 @@ def delete_or_cancel(call: Call, queue: QueueMetadata, handles: list[str]) -> La
     if len(cancelled) != len(handles):
         raise invalid_parameter(f"In one batch, all receipt handles begin with {CANCEL} or none does.")
     return Later.of(call.queues.cancel(queue, cancelled, call.principal, invocation=call.begin_change()))
+
+
+def _fail(call: Call, queue: QueueMetadata, handles: list[str]) -> Later[list[RefusalReason | None]]:
+    if not all(handle.startswith(FAIL) for handle in handles):
+        raise invalid_parameter(f"In one batch, all receipt handles begin with {FAIL} or none does.")
+    if not queue.attributes.get("RedrivePolicy"):
+        raise invalid_parameter(f"Queue {queue.name} has no dead-letter queue. Set its RedrivePolicy.")
+    receipts, texts = split_texts([handle.removeprefix(FAIL) for handle in handles])
+    try:
+        failures = [msgspec.json.decode(text, type=_Failure) for text in texts or [""]]
+    except (msgspec.DecodeError, UnicodeError):
+        raise invalid_parameter(f'Write {FAIL}HANDLE#{{"error": TEXT, "traceback": TEXT}}.') from None
+    fitting = [(fitted(one.error, ERROR_BYTES_MAX), fitted(one.traceback, TRACEBACK_BYTES_MAX)) for one in failures]
+    reports = [WorkReport(Course.FAIL, text="failed", error=error, traceback=traceback) for error, traceback in fitting]
+    call.consumer(queue).count()
+    return call.queues.report(queue, receipts, reports, call.principal)
+
+
+def is_redriven(message: Message) -> bool:
+    """Only a message that was sent with a unique key shows it: a redrive lifts that option, but keeps its attribute."""
+    task, attributes = message.content.task, message.content.attributes
+    if task is None or task.unique_key:
+        return False
+    return any(name == "shadowq.unique-key" for name, _, _ in unpack_attributes(attributes))
 
 
 async def statuses(call: Call, queue: QueueMetadata, names: list[str]) -> dict[str, str]:
