@@ -25,6 +25,7 @@ from distribution_manager.frontends.sqs.models import (
 )
 from distribution_manager.frontends.sqs.request_bundling import Bundling, Outcome
 from distribution_manager.frontends.sqs.request_parameters import TRACE_HEADER, check_range, check_visibility
+from distribution_manager.frontends.sqs.task_forms import REDRIVEN, is_redriven
 from distribution_manager.later import Later
 from distribution_manager.queues.attribute_validation import ALL, READABLE, unknown_attribute
 from distribution_manager.queues.message_validation import (
@@ -164,7 +165,7 @@ def _result(call: Call, queue: QueueMetadata, names: frozenset[str], received: l
         shown = ReceivedMessage(message.message_id, message.receipt, text_md5(content.body), content.body)
         if names:
             shown.attributes = _system_attributes(call, queue, message, names)
-        if filters and (attributes := _filtered(_attributes_of(message), filters)):
+        if filters and (attributes := _filtered(_attributes_of(message, filters), filters)):
             shown.attributes_md5 = attributes_md5(attributes)
             shown.message_attributes = {name: _value(data_type, value) for name, data_type, value in attributes}
         messages.append(shown)
@@ -210,8 +211,10 @@ def _system_attributes(call: Call, queue: QueueMetadata, message: Message, names
     return {name: value for name, value in attributes.items() if name in names}
 
 
-def _attributes_of(message: Message) -> list[Attribute]:
+def _attributes_of(message: Message, filters: list[str]) -> list[Attribute]:
     attributes = unpack_attributes(message.content.attributes)
+    if REDRIVEN in filters and is_redriven(message):
+        attributes = sorted([*(one for one in attributes if one[0] != REDRIVEN), (REDRIVEN, "String", "true")])
     if message.progress:
         return sorted([*(one for one in attributes if one[0] != PROGRESS), (PROGRESS, "String", message.progress)])
     return attributes
