@@ -4,10 +4,13 @@ Model: a message is received with a short visibility timeout, its lease. A threa
 gives back what the application is done with, in batches. Leases belong to no connection: any manager renews them.
 Each queue has its own thread, so a queue that has lost its quorum does not hold up the others.
 Invariant: a message that this process holds, or is about to delete, is not handed to the application a second time.
+A failed message is never deleted. If it cannot become a dead letter, it is *parked*: it goes back for PARKED_S, with a
+progress that tells its next consumer to fail it again instead of running it.
 """
 
 from __future__ import annotations
 
+import json
 import logging
 import threading
 import time
@@ -20,7 +23,7 @@ from typing import Final, NamedTuple
 from shadowq.client.backoff import Backoff
 from shadowq.client.leases import Lease, LeaseTable, report_timeout_s
 from shadowq.client.retry_policy import SQS_CAUSES
-from shadowq.contrib.queues import Delivery
+from shadowq.contrib.queues import Delivery, Failure, Queues
 from shadowq.contrib.sqs_client import NoSuchQueueError, RefusedError, SqsClient, UnavailableError
 from shadowq.contrib.threads import Pool
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
@@ -34,6 +37,7 @@ ROUND_S_MIN: Final = 0.02
 """So a busy consumer's acknowledgements fill their batches. An idle one's leave at once, as do all on ``flush``."""
 CALLS_MAX: Final = 32
 """At once, for one queue. More than an inbox has receives, so that acknowledgements do not fall behind."""
+PARKED_S: Final = 60
 TOO_LARGE_STATUSES: Final = (400, 413)
 """From a cluster that keeps only short results, and from a gateway."""
 
@@ -46,11 +50,14 @@ class _Step(NamedTuple):
     visibility_s: int | None
     result: str = ""
     instead: Callable[[RefusedError], str] | None = None
+    parked: str | None = None
+    """The progress with which to park it. Only a failed message has one, and its ``result`` is the failure."""
 
 
 @dataclass(eq=False)
 class _Message(Lease[_Step]):
     delivery: Delivery
+    progress: str = ""
 
 
 _Batch = list[tuple[_Message, _Step]]
@@ -107,8 +114,22 @@ class LeaseRenewer:
         """``instead``: gives a short result if the cluster refuses this one. A long result needs it."""
         self._end(delivery, _Step(None, result, instead))
 
+    def fail(self, delivery: Delivery, failure: Failure, parked: str = "") -> None:
+        """Makes a dead letter. ``parked``: the message's progress if that is not possible yet."""
+        self._end(delivery, _Step(None, json.dumps(failure._asdict()), parked=parked))
+
     def give_back(self, delivery: Delivery, after_s: int = 0, progress: str = "") -> None:
-        self._end(delivery, _Step(after_s, progress))
+        with self._changed:
+            if message := self._message_of(delivery):
+                self._end(delivery, _Step(after_s, progress or message.progress))
+
+    def note_progress(self, delivery: Delivery, progress: str, *, at_once: bool) -> None:
+        """It is saved with each renewal, and when the message goes back. ``at_once``: the next round renews it."""
+        with self._changed:
+            if message := self._message_of(delivery):
+                message.progress = progress
+                if at_once:
+                    self._report_soon(message)
 
     def flush(self) -> bool:
         """Waits, for one lease at most, until the cluster knows what was finished or given back so far."""
@@ -139,12 +160,16 @@ class LeaseRenewer:
                 message.outcome = step
                 self._ending.add(message)
                 queue.leases.add(message)  # even if it is lost
-                queue.leases.report_soon(message)
+                self._report_soon(message)
                 if step.visibility_s is not None:  # it may come back before the answer does
                     del queue.known[delivery.message_id]
-                if not queue.has_news:
-                    queue.has_news = True
-                    self._changed.notify_all()
+
+    def _report_soon(self, message: _Message) -> None:
+        queue = self._queues[message.delivery.queue]
+        queue.leases.report_soon(message)
+        if not queue.has_news:
+            queue.has_news = True
+            self._changed.notify_all()
 
     def _run(self, queue: _Queue) -> None:
         with Pool(CALLS_MAX) as pool:
@@ -167,7 +192,8 @@ class LeaseRenewer:
                     return
                 if (began_s := time.monotonic()) >= heartbeat_s:
                     queue.leases.renew_all()
-                steps = [(one, one.outcome or _Step(self.lease_s)) for one in queue.leases.take_due(began_s)]
+                due = queue.leases.take_due(began_s)
+                steps = [(one, one.outcome or _Step(self.lease_s, one.progress)) for one in due]
             try:
                 pool.run(partial(self._carry_out, queue), _batches(steps))
             except UnavailableError as error:
@@ -182,7 +208,8 @@ class LeaseRenewer:
 
     def _carry_out(self, queue: _Queue, batch: _Batch) -> None:
         handles = [message.delivery.handle for message, _ in batch]
-        refusals = self._call(queue.name, [step for _, step in batch], handles)
+        call = self._call if batch[0][1].parked is None else self._fail_or_park
+        refusals = call(queue.name, [step for _, step in batch], handles)
         with self._changed:
             for place, (message, step) in enumerate(batch):
                 refusal = refusals.get(place) if message.delivery.handle == handles[place] else None
@@ -194,6 +221,18 @@ class LeaseRenewer:
                 if step.visibility_s is None:
                     del queue.known[message.delivery.message_id]
             self._changed.notify_all()
+
+    def _fail_or_park(self, queue: str, batch: list[_Step], handles: list[str]) -> dict[int, str]:
+        failing = [f"fail:{handle}" for handle in handles]
+        if len(refusals := self._call(queue, batch, failing)) == len(batch):
+            Queues(self._managers, {}).add_dead_letter_queue(queue)
+            refusals = self._call(queue, batch, failing)
+        if not (places := list(refusals)):
+            return {}
+        log.warning("%d failed messages stay in %s for now: %s", len(places), queue, refusals[places[0]])
+        parking = [_Step(PARKED_S, batch[place].parked or "") for place in places]
+        refusals = self._call(queue, parking, [handles[place] for place in places])
+        return {places[number]: reason for number, reason in refusals.items()}
 
     def _call(self, queue: str, batch: list[_Step], handles: list[str]) -> dict[int, str]:
         """Returns why steps were refused, by their places in the batch."""
@@ -214,6 +253,8 @@ class LeaseRenewer:
         except NoSuchQueueError:
             return {}
         except RefusedError as error:
+            if batch[0].parked is not None:
+                return dict.fromkeys(range(len(batch)), str(error))
             if batch[0].instead is not None and error.status in TOO_LARGE_STATUSES:
                 return self._call(queue, [_Step(None, batch[0].instead(error))], handles)
             # This is about the key or the clock. The leases are not lost, and the next renewal may succeed.
@@ -231,7 +272,7 @@ def _batches(steps: _Batch) -> list[_Batch]:
     """A long result goes alone: a batch has a limit on its bytes, and is refused as a whole."""
     alike = defaultdict(list)
     for message, step in steps:
-        alike[message if step.instead else step.visibility_s is None].append((message, step))
+        alike[message if step.instead else (step.visibility_s is None, step.parked is None)].append((message, step))
     return [
         some[start : start + BATCH_MESSAGES_MAX]
         for some in alike.values()

@@ -57,6 +57,9 @@ class Subscription:
     lingers: bool = False
     in_order: Callable[[], bool] = lambda: False
     read_ahead: ReadAhead | None = None
+    prepare: Callable[[], object] = lambda: None
+    """Called before the first receive, and again after the queue was missing."""
+    is_prepared: bool = False
     ahead: int = 0
     """How many messages it may ask for beyond ``room``."""
     has_read_ahead: bool = False
@@ -299,8 +302,12 @@ class Inbox:
             alone = subscription.width == len(subscription.asked) == 1
         wait_s, hang_up = (POLL_S, subscription.hang_up) if alone else (0, None)
         try:
+            if not subscription.is_prepared:
+                subscription.prepare()
+                subscription.is_prepared = True
             return self._queues.receive(subscription.queue, count, self._leases.lease_s, wait_s, hang_up)
         except NoSuchQueueError:
+            subscription.is_prepared = False
             if not subscription.cancelled:
                 subscription.create()
             return []

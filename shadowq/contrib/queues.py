@@ -1,7 +1,7 @@
 """Queues as task frameworks need them: made on first use, under any name, with delays of any length.
 
 Invariants: each send has a unique key, so repeating it at another manager stores one message. Across shards, Celery's
-keys do not hold, and only the invocation id does. A queue that exists is never changed: it is the operator's.
+keys do not hold, and only the invocation id does. Senders never change a queue that exists.
 """
 
 from __future__ import annotations
@@ -15,7 +15,8 @@ import time
 import uuid
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from traceback import TracebackException
+from typing import Any, Final, NamedTuple
 
 from shadowq.client.tracing import current_trace
 from shadowq.contrib.connections import HangUp
@@ -27,12 +28,15 @@ from shadowq.contrib.sqs_client import (
     ThrottledError,
     UnavailableError,
 )
+from shadowq.protocol.dead_letter_queues import INHERITED, dead_letter_queue_attributes, dead_letter_queue_name
 from shadowq.protocol.limits import (
     BATCH_MESSAGES_MAX,
     QUEUE_NAME_CHARACTERS_MAX,
     RETENTION_SECONDS_MAX,
     RETENTION_SECONDS_MIN,
 )
+from shadowq.v1 import ERROR_BYTES_MAX, TRACEBACK_BYTES_MAX
+from shadowq.v1.texts import fitted
 
 DIGEST_CHARACTERS: Final = 12
 RETENTION: Final = "MessageRetentionPeriod"
@@ -40,6 +44,14 @@ UNIQUE_S: Final = 120
 """Longer than all attempts of one send."""
 DUE: Final = "shadowq-due"
 """A message attribute: Unix time in seconds. Only a message whose delay is too long for its queue has it."""
+GROUP: Final = "MessageGroupId"
+"""Among a message's attributes here, though SQS has a parameter for it."""
+PROGRESS: Final = "shadowq.progress"
+REDRIVEN: Final = "shadowq.redriven"
+RECEIVES_MAX: Final = 1_000
+"""The highest ``maxReceiveCount``. Workers count attempts themselves, since a prefetched task has had none."""
+OPERATORS_LIMITS: Final = ("MaxInFlight", "MaxRate")
+"""An operator may have set these in an incident, so a starting worker does not replace them."""
 RULES_ON_RECEIVES: Final = (
     "RedrivePolicy",
     "BackoffSeconds",
@@ -64,20 +76,36 @@ class Delivery:
     body: str
     attributes: dict[str, str]
     receive_count: int
+    group_id: str = ""
+
+
+class Failure(NamedTuple):
+    """Why a task becomes a dead letter."""
+
+    error: str
+    traceback: str = ""
+
+    @classmethod
+    def of(cls, error: BaseException, traceback: str = "") -> Failure:
+        """The error begins with the path of the exception's class."""
+        told, kind = TracebackException.from_exception(error), type(error)  # the exception's own __str__ may raise
+        summary = f"{kind.__module__}.{kind.__qualname__}: {told}".removeprefix("builtins.").removesuffix(": ")
+        return cls(fitted(summary, ERROR_BYTES_MAX), fitted(traceback or "".join(told.format()), TRACEBACK_BYTES_MAX))
 
 
 class Queues:
     """Methods take names that ``name_for`` has made. They raise RefusedError or UnavailableError."""
 
-    def __init__(self, managers: SqsClient, attributes: Mapping[str, object]) -> None:
-        """``attributes``: for the queues that it creates."""
+    def __init__(self, managers: SqsClient, attributes: Mapping[str, object], **needed: int) -> None:
+        """``attributes``: what the application asks of its queues. ``needed``: for a queue that has no other value."""
         self.managers = managers
-        self._attributes = {RETENTION: RETENTION_SECONDS_MAX, "UniqueSeconds": UNIQUE_S, **attributes}
+        self._asked = {name: _attribute_text(value) for name, value in attributes.items()}
+        self._needed = {name: str(value) for name, value in {"UniqueSeconds": UNIQUE_S, **needed}.items()}
         self._rules_until: dict[str, tuple[tuple[str, ...], float]] = {}
 
     def name_for(self, name: str) -> str:
         """The queue for a framework's name. If SQS does not allow the name, a digest keeps it apart from others."""
-        prefix = self.managers.address.prefix
+        prefix = self.managers.address.prefix.replace("+", "-")
         name = f"{prefix}-{name}" if prefix else name
         allowed = re.sub(r"[^\w-]", "-", name, flags=re.ASCII)
         if allowed == name and 0 < len(name) <= QUEUE_NAME_CHARACTERS_MAX:
@@ -85,11 +113,66 @@ class Queues:
         return f"{allowed[: QUEUE_NAME_CHARACTERS_MAX - DIGEST_CHARACTERS - 1]}-{digest(name)}"
 
     def create(self, queue: str, retention_s: float = 0, tags: Mapping[str, str] | None = None) -> None:
-        wanted = {name: _attribute_text(value) for name, value in self._attributes.items()}
-        if retention_s:
-            wanted[RETENTION] = str(min(max(round(retention_s), RETENTION_SECONDS_MIN), RETENTION_SECONDS_MAX))
+        self._create(queue, {RETENTION: str(RETENTION_SECONDS_MAX)} | self._needed | self._wanted(retention_s), tags)
+
+    def prepare(self, queue: str, retention_s: float = 0) -> None:
+        """A worker makes an existing queue fit for tasks. Raises RefusedError only for an attribute that is invalid."""
+        wanted = changes = self._wanted(retention_s)
         try:
-            self.managers.call("CreateQueue", QueueName=queue, Attributes=wanted, tags=tags or {})
+            present = self.attributes(queue, "All", *self._needed, *wanted)
+            changes = {name: text for name, text in self._needed.items() if name not in present}
+            changes |= {name: text for name, text in wanted.items() if text != present.get(name, "")}
+            for name in (changes.keys() & present).intersection(OPERATORS_LIMITS):
+                log.warning("queue %s keeps its %s of %s: change that on the queue", queue, name, present[name])
+                del changes[name]
+            if changes:
+                self.change(queue, changes)
+        except RefusedError as error:
+            if isinstance(error, NoSuchQueueError) or (error.status != 403 and changes.keys() & wanted):
+                raise
+            text = "queue %s needs the attributes %s. Set them, or allow this worker to get and set attributes: %s"
+            log.error(text, queue, changes or self._needed, error)
+        self.add_dead_letter_queue(queue)
+
+    def add_dead_letter_queue(self, queue: str) -> None:
+        """A RedrivePolicy that exists stays as it is. A refusal is logged."""
+        dead, policy = dead_letter_queue_name(queue), ""
+        try:
+            present = self.attributes(queue, "RedrivePolicy", "QueueArn", *INHERITED)
+            policy, arn = present.get("RedrivePolicy", ""), f"{present['QueueArn'].rpartition(':')[0]}:{dead}"
+            if not policy or f':{dead}"' in policy:
+                self._provide(dead, dead_letter_queue_attributes(present))
+            if not policy:
+                self.change(queue, {"RedrivePolicy": {"deadLetterTargetArn": arn, "maxReceiveCount": RECEIVES_MAX}})
+        except RefusedError as error:
+            text = (
+                "queue %s has no dead-letter queue, so failed tasks stay in it. Set its RedrivePolicy, or allow this "
+                "worker CreateQueue, GetQueueAttributes, SetQueueAttributes and SendMessage on it and on %s: %s"
+            )
+            log.log(logging.DEBUG if policy else logging.ERROR, text, queue, dead, error)
+
+    def change(self, queue: str, attributes: Mapping[str, object]) -> None:
+        log.info("changing queue %s: %s", queue, attributes)
+        texts = {name: _attribute_text(value) for name, value in attributes.items()}
+        self.managers.call("SetQueueAttributes", QueueUrl=queue, Attributes=texts)
+
+    def _provide(self, dead: str, attributes: Mapping[str, str]) -> None:
+        """A dead-letter queue that exists changes only if it could store messages outside its source's regions."""
+        try:
+            regions = self.attributes(dead, "AllowedRegions").get("AllowedRegions", "")
+        except NoSuchQueueError:
+            self._create(dead, attributes)
+            return
+        if (allowed := attributes.get("AllowedRegions")) and not set(regions.split(",")) <= set(allowed.split(",")):
+            self.change(dead, {name: attributes[name] for name in INHERITED if name in attributes})
+
+    def _wanted(self, retention_s: float) -> dict[str, str]:
+        kept_s = min(max(round(retention_s), RETENTION_SECONDS_MIN), RETENTION_SECONDS_MAX)
+        return self._asked | ({RETENTION: str(kept_s)} if retention_s else {})
+
+    def _create(self, queue: str, attributes: Mapping[str, str], tags: Mapping[str, str] | None = None) -> None:
+        try:
+            self.managers.call("CreateQueue", QueueName=queue, Attributes=attributes, tags=tags or {})
         except RefusedError as error:
             if error.code != "QueueNameExists":
                 raise
@@ -112,11 +195,18 @@ class Queues:
         rules, until_s = self._rules_until.get(queue, ((), 0))
         if time.monotonic() >= until_s:
             try:
-                rules = tuple(self.attributes(queue, *RULES_ON_RECEIVES))
+                found = self.attributes(queue, *RULES_ON_RECEIVES)
+                if json.loads(found.get("RedrivePolicy", "{}")).get("maxReceiveCount") == RECEIVES_MAX:
+                    del found["RedrivePolicy"]
+                rules = tuple(found)
             except RefusedError:
                 rules = RULES_ON_RECEIVES
             self._rules_until[queue] = rules, time.monotonic() + RULES_CACHED_S
         return rules
+
+    def save_progress(self, queue: str, handle: str, progress: str, lease_s: int) -> None:
+        receipt = f"{handle}#{progress}"
+        self.managers.call("ChangeMessageVisibility", QueueUrl=queue, ReceiptHandle=receipt, VisibilityTimeout=lease_s)
 
     def status(self, queue: str, name: str) -> dict[str, Any]:
         (text,) = self.attributes(queue, f"Status.{name}").values()
@@ -130,9 +220,10 @@ class Queues:
             ):
                 asked[DUE], delay_s = due_unix_s, longest_s
             asked["shadowq.delay-seconds"] = f"{delay_s:.3f}"
+        group: dict[str, Any] = {GROUP: asked.pop(GROUP)} if GROUP in asked else {}
         typed = {name: {"DataType": "String", "StringValue": str(value)} for name, value in asked.items()}
         answer = self.managers.call(
-            "SendMessage", headers=current_trace(), QueueUrl=queue, MessageBody=body, MessageAttributes=typed
+            "SendMessage", headers=current_trace(), QueueUrl=queue, MessageBody=body, MessageAttributes=typed, **group
         )
         if "MessageId" not in answer:
             raise UnavailableError("the answer to SendMessage is not from an SQS endpoint: check the URL's port")
@@ -148,8 +239,8 @@ class Queues:
             MaxNumberOfMessages=min(count, BATCH_MESSAGES_MAX),
             VisibilityTimeout=lease_s,
             WaitTimeSeconds=wait_s,
-            MessageAttributeNames=["All"],
-            MessageSystemAttributeNames=["ApproximateReceiveCount"],
+            MessageAttributeNames=["All", REDRIVEN],
+            MessageSystemAttributeNames=["ApproximateReceiveCount", GROUP],
         )
         deliveries = (
             Delivery(
@@ -159,6 +250,7 @@ class Queues:
                 message["Body"],
                 {name: value.get("StringValue", "") for name, value in message.get("MessageAttributes", {}).items()},
                 int(message["Attributes"]["ApproximateReceiveCount"]),
+                message["Attributes"].get(GROUP, ""),
             )
             for message in answer.get("Messages", ())
         )
@@ -173,7 +265,9 @@ class Queues:
         if not due_unix_s > time.time():
             return False
         attributes = delivery.attributes | {"shadowq.unique-key": delivery.message_id}
+        attributes |= {GROUP: delivery.group_id} if delivery.group_id else {}
         attributes.pop("shadowq.delay-seconds", None)
+        attributes.pop(REDRIVEN, None)
         try:
             self.send(delivery.queue, delivery.body, attributes, due_unix_s)
             self.managers.call("DeleteMessage", QueueUrl=delivery.queue, ReceiptHandle=delivery.handle)

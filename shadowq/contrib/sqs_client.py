@@ -13,12 +13,13 @@ import hmac
 import json
 import os
 import random
+import re
 import ssl
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
-from urllib.parse import parse_qsl, unquote, urlsplit
+from urllib.parse import SplitResult, parse_qsl, unquote, urlsplit
 
 from shadowq.client.idempotency import attempt_headers
 from shadowq.client.identity import USER_AGENT, WORKER_HEADER, worker_name
@@ -79,12 +80,20 @@ class Address:
     prefix: str = ""
     region: str = DEFAULT_REGION
 
+    def __post_init__(self) -> None:
+        """A grant for ``shop-*`` covers every prefix that begins with ``shop-``. So only ``shop+NAME`` may."""
+        if not re.fullmatch(r"[\w+]*", self.prefix, re.ASCII):
+            raise ValueError(
+                "the prefix of a ShadowQ URL may have only letters, digits, _ and +, because a grant for shop-* also "
+                "covers shop-eu. Write shop_eu for queues of their own, or shop+eu to keep the queues shop-eu-*"
+            )
+
     def authority(self, index: int) -> str:
         return authority_of(*self.hosts[index])
 
     @classmethod
     def parse(cls, urls: str | Sequence[str]) -> Address:
-        """Only the hosts of later URLs count. Raises ValueError, which never quotes a URL: it may have a secret."""
+        """Later URLs add only hosts. Raises ValueError, which never quotes a URL: it may have a secret."""
         try:
             parts = [urlsplit(url.strip()) for url in (urls.split(";") if isinstance(urls, str) else urls) if url]
             hosts = tuple(dict.fromkeys((part.hostname or "localhost", part.port or DEFAULT_PORT) for part in parts))
@@ -93,12 +102,20 @@ class Address:
         if {part.scheme for part in parts} not in ({"shadowq"}, {"shadowqs"}):
             raise ValueError(f"all ShadowQ URLs must begin in the same way: write {URL_FORM}")
         first = parts[0]
+        for part in parts[1:]:
+            pairs = zip(_settings_in(part), _settings_in(first), strict=True)
+            if any(own and own != wanted for own, wanted in pairs):
+                raise ValueError("only the first ShadowQ URL may set the key, the prefix and ssl_ca_certs")
         tls, query = first.scheme == "shadowqs", dict(parse_qsl(first.query))
         ca_file = query.pop("ssl_ca_certs", "")
         if query or (ca_file and not tls):
             raise ValueError("the only parameter of a ShadowQ URL is ssl_ca_certs, and it needs shadowqs://")
-        key, secret, prefix = (unquote(text or "") for text in (first.username, first.password, first.path.strip("/")))
+        key, secret, prefix = _settings_in(first)[:3]
         return cls(hosts, tls, ca_file, key, secret, prefix)
+
+
+def _settings_in(url: SplitResult) -> list[str]:
+    return [unquote(text or "") for text in (url.username, url.password, url.path.strip("/"), url.query)]
 
 
 class SqsClient:

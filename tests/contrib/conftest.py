@@ -10,12 +10,14 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
+from unittest.mock import patch
 
 import pytest
 from opentelemetry.sdk.trace import TracerProvider
 
 from shadowq.contrib.queues import Queues
-from shadowq.contrib.sqs_client import Address, SqsClient
+from shadowq.contrib.sqs_client import Address, RefusedError, SqsClient
 from shadowq_dev.testing import ShadowQ
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
@@ -91,6 +93,31 @@ def queues_at(url: str) -> Queues:
 def is_empty(queues: Queues, queue: str) -> bool:
     names = (f"ApproximateNumberOfMessages{which}" for which in ("", "NotVisible", "Delayed"))
     return set(queues.attributes(queue, *names).values()) == {"0"}
+
+
+def dead_letters(dev: ShadowQ, queue: str) -> list[str]:
+    """The last error of each, in order."""
+    if not queues_at(dev.url.replace("http", "shadowq")).managers.call("ListQueues", QueueNamePrefix=f"{queue}-dead"):
+        return []
+    told = (message["MessageAttributes"]["shadowq.failure"]["StringValue"] for message in dev.messages(f"{queue}-dead"))
+    return sorted(json.loads(text)["failures"][-1]["error"] for text in told)
+
+
+def redrive(url: str, queue: str) -> None:
+    queues = queues_at(url)
+    queues.managers.call("StartMessageMoveTask", SourceArn=queues.attributes(f"{queue}-dead", "QueueArn")["QueueArn"])
+
+
+def forbidden(*actions: str) -> contextlib.AbstractContextManager[object]:
+    """Calls of this process are refused as if its key lacked these actions."""
+    call = SqsClient.call
+
+    def checked(client: SqsClient, action: str, **request: Any) -> object:
+        if action in actions:
+            raise RefusedError(f"no {action}", "AccessDeniedException", 403)
+        return call(client, action, **request)
+
+    return patch.object(SqsClient, "call", checked)
 
 
 def url_of(cluster: LocalCluster, key: str = ALL) -> str:

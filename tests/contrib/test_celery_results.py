@@ -105,32 +105,51 @@ def test_the_secret_is_neither_shown_nor_pickled(url: str) -> None:
         assert type(app.backend)(app).url == app.backend.url
 
 
-def test_a_queue_that_would_lose_results_is_refused(url: str, app: Celery, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_queue_that_would_lose_results_is_mended(url: str, app: Celery) -> None:
     queues = queues_at(url)
-    queues.create(QUEUE)
-    with pytest.raises(ImproperlyConfigured, match="StatusRetentionSeconds and UniqueSeconds to 86400"):
-        app.backend.mark_as_done("task", 1)
-    queues.managers.call("SetQueueAttributes", QueueUrl=QUEUE, Attributes=dict.fromkeys(LIFETIMES, "600"))
+    policy = json.dumps({"deadLetterTargetArn": "arn:aws:sqs:us-east-1:000000000000:celery", "maxReceiveCount": 3})
+    queues.managers.call("CreateQueue", QueueName=QUEUE, Attributes={"RedrivePolicy": policy})
     app.backend.mark_as_done("task", 1)
-    assert "keeps results for 600 s" in caplog.text
+    assert queues.attributes(QUEUE, *LIFETIMES, "OnDeadline") == dict.fromkeys(LIFETIMES, "86400") | {
+        "OnDeadline": "drop"
+    }
     queues.delete(QUEUE)
     app.backend.mark_as_done("task", 2)
     assert app.AsyncResult("task").get(0) == 2
 
 
-def test_a_queue_that_dead_letters_results_is_reported(url: str, app: Celery, caplog: pytest.LogCaptureFixture) -> None:
-    policy = json.dumps({"deadLetterTargetArn": "arn:aws:sqs:us-east-1:000000000000:celery", "maxReceiveCount": 3})
-    attributes = dict.fromkeys(LIFETIMES, "86400") | {"RedrivePolicy": policy}
-    queues_at(url).managers.call("CreateQueue", QueueName=QUEUE, Attributes=attributes)
-    app.backend.mark_as_done("task", 1)
-    assert "Set its OnDeadline to drop" in caplog.text
+def test_a_lifetime_that_is_set_takes_effect_and_the_default_replaces_none(url: str) -> None:
+    for settings, kept in (({"result_expires": 600}, "600"), ({"result_expires": 60}, "60"), ({}, "60")):
+        with client(url, **settings) as app:
+            app.backend.mark_as_started("task")
+        assert set(queues_at(url).attributes(QUEUE, *LIFETIMES).values()) == {kept}
+
+
+def test_an_option_without_effect_is_refused(url: str) -> None:
+    with (
+        client(url, result_backend_transport_options={"regoin": "x"}) as app,
+        pytest.raises(ImproperlyConfigured, match="no regoin"),
+    ):
+        app.backend.get("task")
+
+
+def test_results_and_dead_letters_stay_in_the_allowed_regions(url: str) -> None:
+    queues = queues_at(url)
+    for name in ("celery", "celery-dead"):
+        queues.create(name)
+    with client(url, broker_transport_options={"queue_attributes": {"AllowedRegions": "dev"}}) as app:
+        app.backend.mark_as_done("task", 1)
+        with app.connection() as connection:
+            connection.transport.session.topology.prepare("celery")
+    for name in (QUEUE, "celery", "celery-dead"):
+        assert queues.attributes(name, "AllowedRegions") == {"AllowedRegions": "dev"}
 
 
 def test_a_lifetime_may_be_a_string_but_must_be_a_number(url: str) -> None:
     with client(url, result_expires="600") as app:
         app.backend.mark_as_done("task", 1)
     assert set(queues_at(url).attributes(QUEUE, *LIFETIMES).values()) == {"600"}
-    for wrong in ("an hour", -1):
+    for wrong in ("an hour", -1, 0, None, 15 * 86_400):
         with client(url, result_expires=wrong) as app, pytest.raises(ImproperlyConfigured, match="result_expires"):
             app.backend.get("task")
 

@@ -21,12 +21,25 @@ DAY_S = 86_400
 
 
 @pytest.mark.parametrize(
-    "text", ["", "amqp://a", "shadowq://k:hush/hush@a", "shadowq://a;shadowqs://b", "shadowq://k:hush@a?ssl_ca_certs=x"]
+    "text",
+    [
+        *("", "amqp://a", "shadowq://k:hush/hush@a", "shadowq://a;shadowqs://b", "shadowq://k:hush@a?ssl_ca_certs=x"),
+        *(
+            "shadowq://a/shop-eu",
+            "shadowq://a/shop.eu",
+            "shadowq://a;shadowq://k:hush@b",
+            "shadowq://a/x;shadowq://b/y",
+        ),
+    ],
 )
 def test_a_bad_url_is_refused_without_its_secret(text: str) -> None:
     with pytest.raises(ValueError, match="ShadowQ URL") as caught:
         Address.parse(text)
     assert "hush" not in str(caught.value)
+
+
+def test_a_prefix_lies_within_another_only_on_request() -> None:
+    assert queues_at("shadowq://a/shop+eu").name_for("celery") == "shop-eu-celery"
 
 
 def test_names_that_sqs_forbids_stay_apart(url: str) -> None:
@@ -75,12 +88,12 @@ def test_a_client_returns_to_the_first_manager(url: str, monkeypatch: pytest.Mon
 def test_a_delay_may_be_longer_than_the_queue_allows(dev: ShadowQ, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     queues, began_s = queues_at(url), time.time()
     queues.create("q")
-    queues.send("q", "next month", {"shadowq.name": "n"}, began_s + 40 * DAY_S)
+    queues.send("q", "next month", {"shadowq.name": "n", "MessageGroupId": "acme"}, began_s + 40 * DAY_S)
     for days, state in ((15, "delayed"), (30, "delayed"), (45, "in-flight")):
         dev.advance(15 * DAY_S)
         monkeypatch.setattr(time, "time", lambda days=days: began_s + days * DAY_S)
         assert len(queues.receive("q", 10, 60)) == (state == "in-flight")
-        assert (queues.status("q", "n")["state"], len(dev.messages("q"))) == (state, 1)
+        assert (queues.status("q", "n acme")["state"], len(dev.messages("q"))) == (state, 1)
 
 
 def test_a_message_that_comes_back_to_its_holder_does_not_run_twice(dev: ShadowQ, url: str) -> None:

@@ -9,13 +9,15 @@ import os
 import random
 import secrets
 import subprocess
+import sys
 import threading
+import time
 import zlib
 from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import django
 import pytest
@@ -26,12 +28,23 @@ from django.test import override_settings
 from django.utils import timezone
 from django.views.debug import SafeExceptionReporterFilter
 
+from shadowq.contrib.lease_renewal import PARKED_S
 from shadowq.contrib.sqs_client import RefusedError, SqsClient, ThrottledError, UnavailableError
 from shadowq.v1 import RESULT_BYTES_MAX, TEXT_BYTES_MAX
 from shadowq_dev.testing import ShadowQ
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.ports import free_ports
-from tests.contrib.conftest import SENDER, WAIT_S, Workers, one_trace, queues_at, url_of
+from tests.contrib.conftest import (
+    SENDER,
+    WAIT_S,
+    Workers,
+    dead_letters,
+    forbidden,
+    one_trace,
+    queues_at,
+    redrive,
+    url_of,
+)
 from tests.contrib.failures import fail_managers_and_a_worker
 from tests.waiting import wait_for
 
@@ -40,7 +53,7 @@ with patch.dict(os.environ, DJANGO_SETTINGS_MODULE="tests.contrib.apps.django_se
     from shadowq.contrib.django.backend import BackendUnavailable, ReturnValueLost, TaskAbandoned
     from shadowq.contrib.django.framework import InvalidTask, exceptions, signals, task_backends
     from shadowq.contrib.django.records import TOO_LARGE, Call, decode
-    from shadowq.contrib.django.worker import Worker
+    from shadowq.contrib.django.worker import Worker, _leave_to_newer
     from tests.contrib.apps import django_app as tasks
 
 
@@ -266,12 +279,43 @@ def test_deferred_and_cancelled_tasks(dev: ShadowQ, url: str) -> None:
 def test_what_is_no_task_is_neither_run_nor_lost(dev: ShadowQ, url: str, caplog: pytest.LogCaptureFixture) -> None:
     queues = queues_at(url)
     queues.create("default")
-    for body in ("text", *(Call("", path, [], {}, "default", 0, None, 0).body() for path in ("os.abort", "new.task"))):
+    sent = ("os.abort", 0), ("old.task", 0), ("new.task", time.time())
+    for body in ("text", *(Call("", path, [], {}, "default", 0, None, when).body() for path, when in sent)):
         queues.send("default", body, {})
     with working():
-        wait_for(lambda: caplog.text.count("goes back to default") >= 3, WAIT_S)
-    assert len(dev.messages("default")) == 3
-    assert "StatusRetentionSeconds" in caplog.text
+        wait_for(lambda: "goes back to default" in caplog.text and len(dead_letters(dev, "default")) == 3, WAIT_S)
+    assert ["new.task" in message["Body"] for message in dev.messages("default")] == [True]
+
+
+def test_a_failed_task_is_a_dead_letter_that_can_be_redriven(dev: ShadowQ, url: str) -> None:
+    queues_at(url).managers.call("CreateQueue", QueueName="default")
+    result = tasks.add.enqueue(1, 2)
+    with patch.object(Worker, "_call", side_effect=[json.JSONDecodeError("bad", "", 0), 3]), working():
+        assert finished(result).errors[0].exception_class is json.JSONDecodeError
+        wait_for(lambda: dead_letters(dev, "default"), WAIT_S)
+        assert dead_letters(dev, "default")[0].startswith("json.decoder.JSONDecodeError: bad")
+        redrive(url, "default")
+        wait_for(lambda: result.refresh() or result.status == "SUCCESSFUL", WAIT_S)
+    assert (result.return_value, result.errors) == (3, [])
+
+
+def test_a_failed_task_stays_until_there_is_a_dead_letter_queue(dev: ShadowQ, caplog: pytest.LogCaptureFixture) -> None:
+    result = tasks.add.enqueue(1, 2)
+    with patch.object(Worker, "_call", side_effect=KeyError("once")) as run:
+        with forbidden("SetQueueAttributes"), working():
+            assert finished(result).errors[0].exception_class is KeyError
+        assert "Set its RedrivePolicy, or allow" in caplog.text
+        dev.advance(PARKED_S)
+        with working():
+            wait_for(lambda: dead_letters(dev, "default") == ["KeyError: 'once'"], WAIT_S)
+    assert (run.call_count, finished(result).errors[0].exception_class) == (1, KeyError)
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated when a function is defined")
+def test_annotations_are_not_evaluated() -> None:
+    names: dict[str, Any] = {}
+    exec(compile("def total(amounts: Missing): ...", "", "exec", dont_inherit=True), names)
+    _leave_to_newer(Mock(func=names["total"], takes_context=False), Call("", "", [1], {}, "", 0, None, time.time()))
 
 
 @pytest.mark.parametrize("is_recent", [True, False])
@@ -289,8 +333,16 @@ def test_a_body_cannot_unpack_to_fill_the_workers_memory() -> None:
         decode(base64.b85encode(zlib.compress(body.encode())).decode(), Call)
 
 
-def test_error_reports_hide_the_secret() -> None:
-    with options(URL="shadowq://KEY@host", SECRET="hush/+"):
+@pytest.mark.parametrize(
+    "given",
+    [
+        {"URL": "shadowq://KEY@host", "SECRET": "hush/+"},
+        {"URL": "shadowq://KEY:hush%2F+@host:1/shop;shadowq://KEY:hush%2F+@other"},
+        {"URL": ["shadowq://KEY:hush%2F+@host", "shadowq://other:1"]},
+    ],
+)
+def test_error_reports_hide_the_secret(given: dict[str, object]) -> None:
+    with options(**given):
         assert task_backends["default"].cluster.managers.address.secret == "hush/+"
         assert "hush" not in str(SafeExceptionReporterFilter().cleanse_setting("TASKS", settings.TASKS))
 
@@ -300,7 +352,14 @@ def test_errors_are_djangos() -> None:
         tasks.add.enqueue("x" * 2**20, "")
     with pytest.raises(CommandError, match="not among the backend's QUEUES"):
         call_command("shadowq_worker", queue=["typo"])
-    for wrong in ({"URL": "http://x"}, {"URL": None}, {"url": ""}, {"LEASE_SECONDS": "9"}, {"MAX_ATTEMPTS": 0}):
+    for wrong in (
+        {"URL": "http://x"},
+        {"URL": None},
+        {"url": ""},
+        {"LEASE_SECONDS": "9"},
+        {"MAX_ATTEMPTS": 0},
+        {"SECRET": "x"},
+    ):
         with options(**wrong), pytest.raises(ImproperlyConfigured, match=next(iter(wrong))):
             tasks.add.enqueue(1, 2)
     with options(URL=f"shadowq://127.0.0.1:{free_ports(1)[0]}"), pytest.raises(BackendUnavailable, match="refused"):

@@ -13,10 +13,12 @@ from kombu import Connection, Exchange, Queue
 from kombu.exceptions import OperationalError
 
 from shadowq.contrib.kombu.exchanges_and_queues import EXPIRY_S_MIN, topic_matches
+from shadowq.contrib.lease_renewal import PARKED_S
+from shadowq.contrib.sqs_client import RefusedError
 from shadowq.protocol.receipt_handles import decode_handle
 from shadowq_dev.testing import ShadowQ
 from shadowq_tools.local_cluster.ports import free_ports
-from tests.contrib.conftest import WAIT_S, queues_at
+from tests.contrib.conftest import WAIT_S, dead_letters, forbidden, is_empty, queues_at
 from tests.waiting import wait_for
 
 
@@ -157,6 +159,79 @@ def test_an_exclusive_queue_begins_empty(one: Connection, other: Connection) -> 
     declared(one, "commands", exclusive=True)
     one.Producer().publish("shutdown", routing_key="commands")
     assert drained(declared(other, "commands", exclusive=True)) == []
+
+
+@pytest.mark.parametrize("temporary", [False, True])
+def test_a_rejected_message_is_a_dead_letter(dev: ShadowQ, url: str, one: Connection, temporary: bool) -> None:
+    queue, wanted = declared(one, "q", auto_delete=temporary), [] if temporary else ["its consumer has rejected it"]
+    one.Producer().publish("x", routing_key="q")
+    queue.get().reject()
+    wait_for(lambda: is_empty(queues_at(url), "q") and dead_letters(dev, "q") == wanted, WAIT_S)
+
+
+def test_without_a_dead_letter_queue_a_rejected_message_stays_and_is_not_handed_out(
+    dev: ShadowQ, one: Connection
+) -> None:
+    queue = declared(one, "q")
+    one.Producer().publish("x", routing_key="q")
+    with forbidden("CreateQueue"):
+        queue.get().reject()
+        assert (queue.get(), len(dev.messages("q"))) == (None, 1)
+    dev.advance(PARKED_S)
+    assert queue.get() is None
+    wait_for(lambda: dead_letters(dev, "q") == ["its consumer has rejected it"], WAIT_S)
+
+
+@pytest.mark.parametrize("text", ["#", "#[]", '#{"error": 1}', '#{"error": "x", "typo": ""}', '#{"error": "\\ud800"}'])
+def test_a_malformed_failure_is_refused(dev: ShadowQ, url: str, text: str) -> None:
+    queues = queues_at(url)
+    queues.create("q")
+    queues.prepare("q")
+    queues.send("q", "x", {})
+    with pytest.raises(RefusedError, match="Write fail:HANDLE"):
+        queues.managers.call(
+            "DeleteMessage", QueueUrl="q", ReceiptHandle=f"fail:{queues.receive('q', 1, 9)[0].handle}{text}"
+        )
+    assert len(dev.messages("q")) == 1
+
+
+def test_a_worker_applies_its_attributes_but_keeps_an_operators_limit(url: str) -> None:
+    queues_at(url).managers.call("CreateQueue", QueueName="q", Attributes={"MaxRate": "5", "BackoffSeconds": "1"})
+    with Connection(url, transport_options={"queue_attributes": {"MaxRate": 9, "BackoffSeconds": 2}}) as connection:
+        connection.transport.session.topology.prepare("q")
+    wanted = {"MaxRate": "5", "BackoffSeconds": "2", "UniqueSeconds": "120"}
+    assert queues_at(url).attributes("q", *wanted) == wanted
+    with Connection(url, transport_options={"queue_attributes": {"MaxRat": 9}}) as connection:
+        topology = connection.transport.session.topology
+        with pytest.raises(RefusedError, match="MaxRat"):
+            topology.prepare("q")
+
+
+def test_the_options_of_the_sqs_transport_for_one_message(dev: ShadowQ, url: str, one: Connection) -> None:
+    one.Producer().publish("x", routing_key="q", MessageGroupId="acme", DelaySeconds=50)
+    assert (dev.messages("q")[0]["Attributes"]["MessageGroupId"], queues_at(url).count("q")) == ("acme", 0)
+
+
+@pytest.mark.parametrize(
+    ("settings", "name"),
+    [
+        ({"transport_options": {"visibility_timeout": 60}}, "visibility_timeout"),
+        ({"transport_options": {"priority_zero_first": "no"}}, "priority_zero_first"),
+        ({"transport_options": {"queue_attributes": "x"}}, "queue_attributes"),
+        ({"ssl": {"certfile": "x", "cert_reqs": 2}}, "certfile"),
+        ({"ssl": {"cert_reqs": 0}}, "cert_reqs"),
+    ],
+)
+def test_a_setting_without_effect_is_refused(settings: dict[str, Any], name: str) -> None:
+    with pytest.raises(ValueError, match=name):
+        Connection("shadowq://127.0.0.1:1", **settings).create_transport()
+
+
+def test_a_queue_argument_without_effect_is_refused(one: Connection) -> None:
+    for name in ("x-max-length", "x-dead-letter-exchange", "x-expires", "x-message-ttl"):
+        with pytest.raises(PreconditionFailed, match=name):
+            declared(one, "q", queue_arguments={name: 5})
+    declared(one, "q", max_priority=9, message_ttl=600)
 
 
 def test_errors_are_kombus(one: Connection) -> None:

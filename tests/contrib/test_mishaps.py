@@ -13,7 +13,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 import pytest
-from amqp.exceptions import RecoverableConnectionError
+from amqp.exceptions import NotFound, RecoverableConnectionError
 from celery import Celery
 from kombu import Connection, Queue
 
@@ -138,7 +138,6 @@ def test_after_an_outage_others_get_time_to_renew_their_queues(relay: Relay, mon
 
 
 @pytest.mark.parametrize("routing_key", ["unbound", "mail"])
-def test_no_task_is_dropped_in_silence(url: str, routing_key: str, caplog: pytest.LogCaptureFixture) -> None:
-    with Connection(url) as connection:
+def test_an_unroutable_task_is_refused(url: str, routing_key: str) -> None:
+    with Connection(url) as connection, pytest.raises(NotFound, match="the task was not sent"):
         connection.Producer().publish("x", exchange="mail", routing_key=routing_key, headers={"task": "add"})
-    assert "a task is dropped" in caplog.text

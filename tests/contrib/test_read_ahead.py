@@ -171,6 +171,11 @@ def test_no_task_is_dead_lettered_for_being_read_ahead(url: str, far: Connection
     assert Worker(far).waiting == 0
 
 
+def test_a_workers_own_dead_letter_queue_leaves_it_on(url: str, far: Connection) -> None:
+    queues_at(url).prepare("q")
+    assert Worker(far).waiting > 10
+
+
 def test_a_surplus_stays_if_it_would_use_up_an_attempt(url: str, far: Connection) -> None:
     worker, session = Worker(far), far.transport.session
     waiting = worker.waiting

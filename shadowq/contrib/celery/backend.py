@@ -28,9 +28,12 @@ from shadowq.client.backoff import Backoff
 from shadowq.contrib.celery.chords import Header, Run
 from shadowq.contrib.celery.store import Store
 from shadowq.contrib.sqs_client import DEFAULT_REGION, Address, managers_at
+from shadowq.protocol.dead_letter_queues import INHERITED
 from shadowq.protocol.limits import RETENTION_SECONDS_MAX
 
 BACKOFF: Final = Backoff(2, 4)
+OPTIONS: Final = ("region", "global_keyprefix", "result_chord_ordered")
+"""Celery itself reads the second. The results of a chord are always in order."""
 EXPIRED: Final = "The chord {} is no longer stored. If it needs more time, raise result_chord_expires."
 
 log = logging.getLogger(__name__)
@@ -47,11 +50,19 @@ class Backend(KeyValueStoreBackend):
         if url is None:
             _, url = by_url(app.backend_cls or app.conf.result_backend, app.loader)
         super().__init__(app, url=url, **options)
-        region = app.conf.result_backend_transport_options.get("region", DEFAULT_REGION)
+        given = app.conf.result_backend_transport_options
+        if unknown := sorted(given.keys() - OPTIONS):
+            raise ImproperlyConfigured(
+                f"result_backend_transport_options: ShadowQ has no {unknown[0]}: remove it. It has {', '.join(OPTIONS)}"
+            )
+        asked = app.conf.broker_transport_options.get("queue_attributes") or {}
+        placement = tuple(
+            (name, str(asked[name])) for name in INHERITED if name in asked and asked.get("AllowedRegions")
+        )
         wanted_s = max(_seconds(self.expires, "result_expires"), _seconds(self.chord_expires, "result_chord_expires"))
         try:
-            self._address = replace(Address.parse(url or ""), region=region)
-            self._store = _store_at(self._address, wanted_s)
+            self._address = replace(Address.parse(url or ""), region=given.get("region", DEFAULT_REGION))
+            self._store = _store_at(self._address, math.ceil(wanted_s), placement)
         except ValueError as error:
             raise ImproperlyConfigured(f"result_backend: {error}") from None
 
@@ -146,19 +157,17 @@ class Backend(KeyValueStoreBackend):
 
 
 @functools.cache
-def _store_at(address: Address, lifetime_s: float) -> Store:
+def _store_at(address: Address, lifetime_s: int, placement: tuple[tuple[str, str], ...]) -> Store:
     """Celery makes a backend for each thread."""
-    if lifetime_s > RETENTION_SECONDS_MAX:
-        log.warning("ShadowQ keeps results for 14 days at most, which is less than result_expires asks for.")
-    return Store(managers_at(address), math.ceil(min(lifetime_s, RETENTION_SECONDS_MAX)))
+    return Store(managers_at(address), lifetime_s, placement)
 
 
 def _seconds(value: Any, setting: str) -> float:
     """A setting from the environment is a string, which Celery's Redis backend takes too."""
     with contextlib.suppress(TypeError, ValueError):
-        if (seconds := float(value or 0)) >= 0:
-            return seconds or math.inf
-    raise ImproperlyConfigured(f"{setting} must be a positive number of seconds or a timedelta, not {value!r}")
+        if 0 < (seconds := float(value)) <= RETENTION_SECONDS_MAX:
+            return seconds
+    raise ImproperlyConfigured(f"{setting} must be seconds or a timedelta, above 0 and up to 14 days, not {value!r}")
 
 
 def _header_of(result: Any) -> Header:

@@ -12,9 +12,8 @@ import base64
 import contextlib
 import hashlib
 import json
-import logging
 import uuid
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, TypeVar
 
 from celery.exceptions import ImproperlyConfigured
@@ -29,13 +28,14 @@ from shadowq.v1 import TEXT_BYTES_MAX
 QUEUE: Final = "celery-results"
 VALUE_BYTES_MAX: Final = 4 * 1024 * 1024
 LIFETIMES: Final = ("StatusRetentionSeconds", "UniqueSeconds")
+DEFAULT_LIFETIME_S: Final = 86_400
+"""Celery's. It does not replace a lifetime that an operator or another process has chosen."""
 LONG_AGO: Final = "2010-01-01T00:00:00Z"
 NOT_SQS: Final = "the answer is not from an SQS endpoint: check the URL's port"
 POINTER: Final = "@"
 """Begins the cell of a value in chunks. Base64 does not have it."""
 
 T = TypeVar("T")
-log = logging.getLogger(__name__)
 
 
 class Store:
@@ -44,8 +44,10 @@ class Store:
     Methods raise OperationalError if no manager answers, and ImproperlyConfigured if one refuses.
     """
 
-    def __init__(self, managers: SqsClient, lifetime_s: int) -> None:
-        self._queues = Queues(managers, dict.fromkeys(LIFETIMES, lifetime_s) | {"OnDeadline": "drop"})
+    def __init__(self, managers: SqsClient, lifetime_s: int, placement: Iterable[tuple[str, str]] = ()) -> None:
+        """``placement``: attributes that say where the values may be stored."""
+        self._wanted = dict.fromkeys(LIFETIMES, str(lifetime_s)) | {"OnDeadline": "drop"} | dict(placement)
+        self._queues = Queues(managers, self._wanted)
         self._queue = self._queues.name_for(QUEUE)
         self._lifetime_s = lifetime_s
         self._prepared = False
@@ -117,22 +119,22 @@ class Store:
             raise UnavailableError(NOT_SQS)
 
     def _prepare(self) -> None:
-        names = (*LIFETIMES, "RedrivePolicy", "OnDeadline")
+        names = (*self._wanted, "RedrivePolicy")
         try:
             found = self._queues.attributes(self._queue, *names)
         except NoSuchQueueError:
             self._queues.create(self._queue)
             found = self._queues.attributes(self._queue, *names)
-        if "RedrivePolicy" in found and found.get("OnDeadline") != "drop":
-            log.warning("The queue %s makes a dead letter of each result. Set its OnDeadline to drop.", self._queue)
-        kept_s, unique_s = (int(found.get(name, 0)) for name in LIFETIMES)
-        advice = f"Set its attributes {' and '.join(LIFETIMES)} to {self._lifetime_s}."
-        if not 0 < kept_s <= unique_s:
-            raise RefusedError(advice)
-        if kept_s != self._lifetime_s:
-            log.warning(
-                "The queue %s keeps results for %d s, whatever result_expires says. %s", self._queue, kept_s, advice
-            )
+        if "RedrivePolicy" not in found:
+            found["OnDeadline"] = "drop"
+        wanted, (kept_s, unique_s) = self._wanted, (int(found.get(name, 0)) for name in LIFETIMES)
+        if kept_s and self._lifetime_s == DEFAULT_LIFETIME_S:
+            wanted = wanted | dict(zip(LIFETIMES, (str(kept_s), str(max(kept_s, unique_s))), strict=True))
+        if changes := {name: text for name, text in wanted.items() if not _is_same(text, found.get(name, ""))}:
+            try:
+                self._queues.change(self._queue, changes)
+            except RefusedError as error:
+                raise RefusedError(f"Set its attributes to {changes}, or allow SetQueueAttributes: {error}") from error
         self._prepared = True
 
     @contextlib.contextmanager
@@ -147,6 +149,11 @@ class Store:
 
 def batches(items: Sequence[T], size: int = BATCH_MESSAGES_MAX) -> list[Sequence[T]]:
     return [items[start : start + size] for start in range(0, len(items), size)]
+
+
+def _is_same(text: str, other: str) -> bool:
+    """A queue may list its regions in another order."""
+    return set(text.replace(" ", "").split(",")) == set(other.split(","))
 
 
 def _name(key: str) -> str:

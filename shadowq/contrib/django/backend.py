@@ -20,12 +20,14 @@ from typing import Any, Final
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
+from django.views.decorators.debug import sensitive_variables
 
 from shadowq.client.tracing import current_trace
+from shadowq.contrib.django.apps import hide_secret
 from shadowq.contrib.django.framework import BaseTaskBackend, InvalidTask, base, exceptions, normalize_json, signals
 from shadowq.contrib.django.records import Call, Outcome, decode
 from shadowq.contrib.lease_renewal import LEASE_S, checked_lease_s
-from shadowq.contrib.queues import Queues
+from shadowq.contrib.queues import Failure, Queues
 from shadowq.contrib.sqs_client import (
     DEFAULT_REGION,
     Address,
@@ -41,7 +43,7 @@ RESULT_S: Final = 86_400
 ATTEMPTS_RANGE: Final = range(1, 51)
 DEFAULTS: Final[dict[str, Any]] = {
     "URL": "shadowq://localhost",
-    "SECRET": "",  # Django's error reports hide a setting of this name, but show the URL
+    "SECRET": "",
     "LEASE_SECONDS": LEASE_S,
     "MAX_ATTEMPTS": 5,
     "QUEUE_ATTRIBUTES": {},
@@ -92,8 +94,10 @@ class ShadowQBackend(BaseTaskBackend):
     supports_get_result = True
     supports_priority = True
 
+    @sensitive_variables()
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
         super().__init__(alias, params)
+        hide_secret(self.options)
         options = DEFAULTS | self.options
         try:
             if unknown := sorted(options.keys() - DEFAULTS.keys()):
@@ -102,12 +106,16 @@ class ShadowQBackend(BaseTaskBackend):
                 raise ValueError(f"MAX_ATTEMPTS must be a whole number from 1 to {ATTEMPTS_RANGE[-1]}")
             self.lease_s = checked_lease_s(options["LEASE_SECONDS"], "LEASE_SECONDS")
             address = Address.parse(options["URL"] or "")
-            secret = options["SECRET"] or address.secret
+            secret = options["SECRET"] or ""
+            if secret and not address.key:
+                raise ValueError("SECRET needs its key in the URL: write shadowqs://KEY@HOST")
+            if not isinstance(options["QUEUE_ATTRIBUTES"], dict):
+                raise ValueError("QUEUE_ATTRIBUTES must be a dictionary")
             managers = managers_at(dataclasses.replace(address, secret=secret, region=options["REGION"]))
         except ValueError as error:
             raise ImproperlyConfigured(f"TASKS[{alias!r}]['OPTIONS']: {error}") from None
         self.attempts_max: int = options["MAX_ATTEMPTS"]
-        self.cluster = Queues(managers, {"StatusRetentionSeconds": RESULT_S, **options["QUEUE_ATTRIBUTES"]})
+        self.cluster = Queues(managers, options["QUEUE_ATTRIBUTES"], StatusRetentionSeconds=RESULT_S)
 
     def enqueue(self, task: Any, args: Any, kwargs: Any) -> Any:
         self.validate_task(task)
@@ -149,9 +157,14 @@ class ShadowQBackend(BaseTaskBackend):
         call, outcome = decode(status["progress"], Call), None
         if "result" in status:
             outcome = Outcome.of(status["result"], status["endedTimestamp"] / 1000)
+        elif call.parked:
+            outcome = Outcome.failure(call.parked[0], Failure(*call.parked[1:]))
+        elif status.get("reason") == "failed" and "failures" in status:
+            last = status["failures"][-1]
+            outcome = Outcome.failure(status["endedTimestamp"] / 1000, Failure(last["error"], last["traceback"]))
         elif "endedTimestamp" in status:
             error = TaskAbandoned(f"Its message is {status['state']}: {status.get('reason', 'no worker did that')}.")
-            outcome = Outcome.failure(status["endedTimestamp"] / 1000, error)
+            outcome = Outcome.failure(status["endedTimestamp"] / 1000, Failure.of(error))
         running = status["state"] == "in-flight" and bool(call.attempts)
         return self.result_of(self.task_of(call), call, outcome, running=running)
 

@@ -2,6 +2,7 @@
 
 Model: the message's body is the Call. Its progress is the Call too, with the attempts so far, because a status does
 not show the body. Its result is the Outcome, which is stored by the same operation that deletes the message.
+A failed task is a dead letter instead, and its status has the failure.
 A short record is JSON, and a longer one is compressed. A return value that fits in neither way is stored *bare*: as
 its own JSON, without an Outcome around it.
 Times are Unix time in seconds.
@@ -12,12 +13,12 @@ from __future__ import annotations
 import json
 import zlib
 from base64 import b85decode, b85encode
-from traceback import format_exception
 from typing import Any, Final, TypeVar
 
 import msgspec
 from msgspec.structs import asdict, replace
 
+from shadowq.contrib.queues import Failure
 from shadowq.v1 import RESULT_BYTES_MAX, TEXT_BYTES_MAX
 from shadowq.v1.texts import NOT_TEXT
 
@@ -27,7 +28,10 @@ TOO_LARGE: Final = "<arguments too large to show>"
 
 
 class Call(msgspec.Struct, frozen=True):
-    """``attempts``: (worker id, when it began) of each. ``trace``: the sender's."""
+    """``attempts``: (worker id, when it began) of each. ``trace``: the sender's.
+
+    ``parked``: (when, error, traceback) if it has failed, and could not become a dead letter yet.
+    """
 
     id: str
     path: str
@@ -39,6 +43,7 @@ class Call(msgspec.Struct, frozen=True):
     enqueued: float
     trace: dict[str, str] = {}
     attempts: list[tuple[str, float]] = []
+    parked: tuple[float, str, str] | None = None
 
     def body(self) -> str:
         return _json(self)
@@ -58,13 +63,9 @@ class Outcome(msgspec.Struct, frozen=True):
     lost: str = ""
 
     @classmethod
-    def failure(cls, finished: float, error: BaseException) -> Outcome:
-        path = f"{type(error).__module__}.{type(error).__qualname__}"
-        outcome = cls(finished, None, path, "".join(format_exception(error)))
-        while len(_packed(outcome)) > TEXT_BYTES_MAX:
-            text, kept = outcome.traceback, len(outcome.traceback) // 3
-            outcome = replace(outcome, traceback=f"{text[:kept]}\n[...]\n{text[-kept:]}")
-        return outcome
+    def failure(cls, finished: float, failure: Failure) -> Outcome:
+        path = failure.error.partition(":")[0]
+        return cls(finished, None, path if "." in path else f"builtins.{path}", failure.traceback)
 
     @classmethod
     def of(cls, result: str, ended: float) -> Outcome:

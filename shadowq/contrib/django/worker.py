@@ -3,7 +3,8 @@
 Model: an attempt is recorded before it begins, so a delivery that is lost on its way is no attempt. The record is
 refused if another worker has finished the task meanwhile.
 Invariants: a task that kills its workers ends after MAX_ATTEMPTS. No task is abandoned without a recorded attempt.
-A message is deleted only together with its outcome. A task that this worker does not know is left for another one.
+A message is deleted only together with its result: a failed task is a dead letter. A recent task that this worker does
+not know is left for another one.
 A task that may have crashed earlier workers runs alone.
 """
 
@@ -12,6 +13,7 @@ from __future__ import annotations
 import contextlib
 import inspect
 import logging
+import sys
 import threading
 import time
 from collections.abc import Iterable, Iterator
@@ -30,14 +32,20 @@ from shadowq.contrib.django.framework import base, normalize_json, signals
 from shadowq.contrib.django.records import Call, Outcome, decode
 from shadowq.contrib.lease_renewal import LeaseRenewer
 from shadowq.contrib.multi_queue_poll import Inbox, Subscription
-from shadowq.contrib.queues import Delivery
-from shadowq.contrib.sqs_client import NoSuchQueueError, ThrottledError, UnavailableError
+from shadowq.contrib.queues import PROGRESS, Delivery, Failure
+from shadowq.contrib.sqs_client import ThrottledError, UnavailableError
 from shadowq.v1 import DEPLOY_S_MAX, ERROR_BYTES_MAX, TEXT_BYTES_MAX
 from shadowq.v1.texts import fitted
 
 UNKNOWN_TASK_PAUSE_S: Final = 60
 """During a deployment, a newer worker may know the task."""
 STOP_CHECK_S: Final = 0.2
+_UNEVALUATED: dict[str, Any] = {}
+"""Since Python 3.14, annotations are lazy, and may name what only a type checker imports."""
+if sys.version_info >= (3, 14):
+    import annotationlib
+
+    _UNEVALUATED["annotation_format"] = annotationlib.Format.STRING
 
 log = logging.getLogger(__name__)
 
@@ -61,11 +69,8 @@ class Worker:
     def run(self) -> None:
         """Returns once ``stopping`` is set and the running tasks have ended. Raises RefusedError."""
         for queue in self._queues:
-            with contextlib.suppress(NoSuchQueueError, UnavailableError):
-                if not self._cluster.attributes(queue, "StatusRetentionSeconds"):
-                    log.warning("queue %s keeps no results: set its attribute StatusRetentionSeconds", queue)
-        for queue in self._queues:
-            self._inbox.subscribe(Subscription(queue, self._room, partial(self._cluster.create, queue), self._start))
+            create, prepare = partial(self._cluster.create, queue), partial(self._cluster.prepare, queue)
+            self._inbox.subscribe(Subscription(queue, self._room, create, self._start, prepare=prepare))
         try:
             while not self.stopping:
                 self._inbox.deliver_one(STOP_CHECK_S)
@@ -95,11 +100,22 @@ class Worker:
             self._inbox.look_again()
 
     def _attempt(self, delivery: Delivery) -> None:
-        call = decode(delivery.body, Call)
-        task = self._backend.task_of(call)
+        call = None
+        try:
+            call = decode(delivery.body, Call)
+            saved = decode(delivery.attributes.get(PROGRESS, delivery.body), Call)
+            if saved.parked:
+                self._leases.fail(delivery, Failure(*saved.parked[1:]))
+                return
+            task = self._backend.task_of(call)
+        except Exception as error:  # an import may raise anything
+            if call and _is_recent(call):
+                raise
+            log.error("message %s of %s cannot run: %s", delivery.message_id, delivery.queue, error)
+            self._leases.fail(delivery, Failure.of(error))
+            return
         _leave_to_newer(task, call)
-        if saved := delivery.attributes.get("shadowq.progress"):
-            call = replace(call, attempts=decode(saved, Call).attempts)
+        call = replace(call, attempts=saved.attempts)
         lost, attempts_max = len(call.attempts), self._backend.attempts_max
         alone = lost < attempts_max and is_suspect(lost + 1, lost, attempts_max)
         if alone:
@@ -127,7 +143,10 @@ class Worker:
             with consumer_span(call.path, call.trace):
                 value = self._call(task, call)
         except BaseException as error:  # Django logs the exception that is being handled
-            self._finish(delivery, task, call, Outcome.failure(time.time(), error))
+            now_s, failure = time.time(), Failure.of(error)
+            self._leases.fail(delivery, failure, replace(call, parked=(now_s, *failure)).progress())
+            self._leases.flush()
+            self._announce(task, call, Outcome.failure(now_s, failure))
         else:
             self._finish(delivery, task, call, Outcome(time.time(), value))
 
@@ -136,12 +155,7 @@ class Worker:
         while True:
             call = replace(earlier, attempts=[*earlier.attempts, (self.id, time.time())])
             try:
-                self._cluster.managers.call(
-                    "ChangeMessageVisibility",
-                    QueueUrl=delivery.queue,
-                    ReceiptHandle=f"{delivery.handle}#{call.progress()}",
-                    VisibilityTimeout=self._leases.lease_s,
-                )
+                self._cluster.save_progress(delivery.queue, delivery.handle, call.progress(), self._leases.lease_s)
             except UnavailableError as error:
                 if self.stopping or not isinstance(error, ThrottledError):
                     self._leases.give_back(delivery, 0, earlier.progress())  # the record may have been stored
@@ -156,7 +170,7 @@ class Worker:
         return task.call(*context, *result.args, **result.kwargs)
 
     def _finish(self, delivery: Delivery, task: Any, call: Call, outcome: Outcome) -> None:
-        """A task that has run ends here, whatever becomes of its return value."""
+        """A task that has succeeded ends here, whatever becomes of its return value."""
 
         def without_value(error: Exception) -> str:
             nonlocal outcome
@@ -171,11 +185,20 @@ class Worker:
             result = without_value(error)
         self._leases.finish(delivery, result, without_value if len(result.encode()) > TEXT_BYTES_MAX else None)
         self._leases.flush()  # before the next task, which may kill the process
+        self._announce(task, call, outcome)
+
+    def _announce(self, task: Any, call: Call, outcome: Outcome) -> None:
         signals.task_finished.send_robust(type(self._backend), task_result=self._backend.result_of(task, call, outcome))
+
+
+def _is_recent(call: Call) -> bool:
+    """Whether a deployment may still be under way, whose newer workers understand the call."""
+    return time.time() < max(call.enqueued, call.run_after or 0) + DEPLOY_S_MAX
 
 
 def _leave_to_newer(task: Any, call: Call) -> None:
     """Raises TypeError for a recent call with an argument that the task lacks. An older one runs, and fails."""
-    if time.time() < max(call.enqueued, call.run_after or 0) + DEPLOY_S_MAX:
+    if _is_recent(call):
         context = [None] if task.takes_context else []
-        inspect.signature(task.func, follow_wrapped=False).bind_partial(*context, *call.args, **call.kwargs)
+        signature = inspect.signature(task.func, follow_wrapped=False, **_UNEVALUATED)
+        signature.bind_partial(*context, *call.args, **call.kwargs)

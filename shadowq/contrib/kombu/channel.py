@@ -2,6 +2,7 @@
 
 Model: a publish returns when a quorum has the message on disk. Acknowledgements and Celery's events are sent in the
 background. A message that is not acknowledged stays in its queue all the time: to restore it is to give back its lease.
+A rejected message becomes a dead letter, unless its queue is temporary. celery_worker.py ends the tasks that it *owns*.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import logging
 import sys
 import uuid
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any, Final
 
 from amqp import exceptions
@@ -23,17 +25,21 @@ from shadowq.contrib.kombu.events import Event
 from shadowq.contrib.kombu.exchanges_and_queues import Binding, Declaration
 from shadowq.contrib.kombu.session import Session
 from shadowq.contrib.multi_queue_poll import Subscription
-from shadowq.contrib.queues import Delivery
+from shadowq.contrib.queues import PROGRESS, Delivery, Failure
 from shadowq.contrib.read_ahead import ReadAhead
 from shadowq.contrib.sqs_client import NoSuchQueueError, RefusedError, ThrottledError, UnavailableError
 from shadowq.contrib.threads import in_parallel
-from shadowq.protocol.limits import BATCH_MESSAGES_MAX
+from shadowq.protocol.limits import BATCH_MESSAGES_MAX, RETENTION_SECONDS_MAX, RETENTION_SECONDS_MIN
 from shadowq.protocol.tasks import ANY_SHARD_KEY_PREFIX
 
 EXCHANGE_TYPES: Final = frozenset({"direct", "topic", "fanout"})
 UNANSWERED_KEY: Final = "shadowq_unanswered_key"
 """A property that is never sent: the unique key of a publish without an answer. kombu repeats a publish with the same
 dictionary of properties, so the message is stored once."""
+PARKED: Final = "failed:"
+"""Begins the progress of a parked message (lease_renewal.py). Its Failure follows, in JSON."""
+QUEUE_ARGUMENTS: Final = ("x-expires", "x-max-priority", "x-message-ttl", "x-queue-type")
+"""Every queue has priorities, and is replicated."""
 
 log = logging.getLogger(__name__)
 
@@ -57,12 +63,32 @@ def amqp_errors() -> Iterator[None]:
         raise (exceptions.AccessRefused if error.status == 403 else exceptions.PreconditionFailed)(str(error)) from None
 
 
+def _declaration(queue: str, options: dict[str, Any]) -> Declaration:
+    """Raises RefusedError for an argument that would have no effect."""
+    arguments = {name: value for name, value in (options.get("arguments") or {}).items() if value is not None}
+    if unknown := sorted(arguments.keys() - QUEUE_ARGUMENTS):
+        raise RefusedError(
+            f"queue {queue}: ShadowQ has no argument {unknown[0]}. Remove it. For size limits and dead letters, use "
+            "MaxMessagesPerShard, MaxBytesPerShard and RedrivePolicy in the transport option queue_attributes"
+        )
+    temporary = bool(options.get("exclusive") or options.get("auto_delete"))
+    ttl_s = arguments.get("x-message-ttl", 0) / 1000
+    if not (temporary or queue.endswith(".pidbox") or queue.startswith("celeryev.")):
+        if "x-expires" in arguments:
+            raise RefusedError(f"queue {queue}: x-expires needs auto_delete=True")
+        if "x-message-ttl" in arguments and not RETENTION_SECONDS_MIN <= ttl_s <= RETENTION_SECONDS_MAX:
+            raise RefusedError(f"queue {queue}: x-message-ttl must be from a minute to 14 days. Tasks can use expires")
+    return Declaration(temporary, bool(options.get("exclusive")), arguments.get("x-expires", 0) / 1000, ttl_s)
+
+
 class QoS(virtual.QoS):
     """The messages of a channel that are not acknowledged yet."""
 
     def __init__(self, channel: Channel, prefetch_count: int = 0) -> None:
         super().__init__(channel, prefetch_count)
         self.unacknowledged: dict[str, Delivery] = {}
+        self.owned: set[str] = set()
+        """To acknowledge or reject one of these only makes room."""
         self.read_ahead = ReadAhead(lambda: self.prefetch_count)
 
     def room(self) -> int:
@@ -72,17 +98,24 @@ class QoS(virtual.QoS):
         return self.room() > 0
 
     def ack(self, delivery_tag: str) -> None:
-        self.reject(delivery_tag, requeue=False)
+        self._end(delivery_tag, self.channel.session.leases.finish)
 
     def reject(self, delivery_tag: str, requeue: bool = False) -> None:
+        if not requeue:
+            failure = Failure.of(error) if (error := sys.exception()) else Failure("its consumer has rejected it")
+            self._end(delivery_tag, partial(self.channel.fail, failure=failure))
+        elif (delivery := self.unacknowledged.pop(delivery_tag, None)) is not None:
+            self.owned.discard(delivery_tag)
+            self.channel.session.leases.give_back(delivery)
+            self.channel.session.inbox.look_again()
+
+    def _end(self, delivery_tag: str, how: Callable[[Delivery], None]) -> None:
         if (delivery := self.unacknowledged.pop(delivery_tag, None)) is not None:
-            session = self.channel.session
-            if requeue:
-                session.leases.give_back(delivery)
-                session.inbox.look_again()
+            if delivery_tag in self.owned:
+                self.owned.discard(delivery_tag)
             else:
-                session.leases.finish(delivery)
-                session.inbox.acknowledged(self.read_ahead)
+                how(delivery)
+            self.channel.session.inbox.acknowledged(self.read_ahead)
 
     def restore_unacked(self) -> None:
         for delivery_tag in list(self.unacknowledged):
@@ -100,6 +133,8 @@ class QoS(virtual.QoS):
 class Channel(virtual.Channel):
     QoS = QoS
     supports_fanout = True
+    serves_celery = False
+    """Whether a Celery worker takes its tasks from it."""
 
     def __init__(self, connection: Any, **options: Any) -> None:
         super().__init__(connection, **options)
@@ -123,14 +158,7 @@ class Channel(virtual.Channel):
         session.leases.flush()
         if passive:
             return queue_declare_ok_t(queue, session.queues.count(self._name(queue)), 0)
-        arguments = options.get("arguments") or {}
-        declaration = Declaration(
-            temporary=bool(options.get("exclusive") or options.get("auto_delete")),
-            exclusive=bool(options.get("exclusive")),
-            expires_s=arguments.get("x-expires", 0) / 1000,
-            message_ttl_s=arguments.get("x-message-ttl", 0) / 1000,
-        )
-        return queue_declare_ok_t(queue, session.topology.declare(self._name(queue), declaration), 0)
+        return queue_declare_ok_t(queue, session.topology.declare(self._name(queue), _declaration(queue, options)), 0)
 
     @amqp_errors()
     def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any) -> None:
@@ -205,7 +233,10 @@ class Channel(virtual.Channel):
                     raise
                 log.warning("a task waits to publish: %s", error)
         if not stored and "task" in message["headers"]:
-            log.warning("a task is dropped: no queue is bound to exchange %r with key %r", exchange, routing_key)
+            raise NoSuchQueueError(
+                f"no queue is bound to exchange {exchange!r} with key {routing_key!r}, so the task was not sent. "
+                "Correct its route, or declare its queue first"
+            )
 
     def _publish(self, message: messages.Envelope, exchange: str, routing_key: str, unique_key: str) -> bool:
         """Returns whether any queue has the message."""
@@ -232,10 +263,11 @@ class Channel(virtual.Channel):
             name,
             room=(lambda: BATCH_MESSAGES_MAX) if no_ack else self._qos.room,
             create=lambda: session.topology.create(name),
-            deliver=lambda delivery: callback(self._hand_out(delivery, no_ack)),
+            deliver=lambda delivery: self._parks_again(delivery) or callback(self._hand_out(delivery, no_ack)),
             lingers=bool(no_ack),
             in_order=lambda: no_ack or not self._qos.prefetch_count,
             read_ahead=self._qos.read_ahead if session.options.read_ahead else None,
+            prepare=lambda: self.serves_celery and session.topology.prepare(name),
         )
         session.inbox.subscribe(subscription)
         return consumer_tag
@@ -251,8 +283,10 @@ class Channel(virtual.Channel):
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
         leases = self.session.leases
         leases.flush()
-        deliveries = leases.hold(self.session.queues.receive(self._name(queue), 1, leases.lease_s))
-        return self._hand_out(deliveries[0], no_ack) if deliveries else None
+        while deliveries := leases.hold(self.session.queues.receive(self._name(queue), 1, leases.lease_s)):
+            if not self._parks_again(deliveries[0]):
+                return self._hand_out(deliveries[0], no_ack)
+        return None
 
     def basic_ack(self, delivery_tag: str, multiple: bool = False) -> None:
         if multiple and delivery_tag in (tags := list(self._qos.unacknowledged)):
@@ -266,6 +300,19 @@ class Channel(virtual.Channel):
 
     def drain_events(self, timeout: float | None = None) -> None:
         self._transport.drain_events(self._transport, timeout)
+
+    def fail(self, delivery: Delivery, failure: Failure) -> None:
+        if self.session.topology.declared.get(delivery.queue, Declaration()).temporary:
+            self.session.leases.finish(delivery)
+        else:
+            self.session.leases.fail(delivery, failure, PARKED + json.dumps(failure, ensure_ascii=False))
+
+    def _parks_again(self, delivery: Delivery) -> bool:
+        if (progress := delivery.attributes.get(PROGRESS, "")).startswith(PARKED):
+            with contextlib.suppress(ValueError, TypeError):  # the progress may be another application's
+                self.fail(delivery, Failure(*map(str, json.loads(progress.removeprefix(PARKED)))))
+                return True
+        return False
 
     def _hand_out(self, delivery: Delivery, no_ack: bool) -> Any:
         try:

@@ -104,6 +104,11 @@ class Topology:
         for binding in self._bindings_of(queue):
             self._store(binding)
 
+    def prepare(self, queue: str) -> None:
+        """Called by a worker that takes tasks from the queue."""
+        if not (declaration := self.declared.get(queue, Declaration())).temporary:
+            self._queues.prepare(queue, declaration.message_ttl_s)
+
     def delete(self, queue: str) -> None:
         for binding in self._bindings_of(queue):
             self.unbind(binding)

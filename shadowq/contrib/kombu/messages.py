@@ -11,7 +11,7 @@ from typing import Any, Final
 from kombu.utils import json
 
 from shadowq.contrib import quick_json
-from shadowq.contrib.queues import Delivery
+from shadowq.contrib.queues import GROUP, REDRIVEN, Delivery
 
 LEVELS: Final = (1, 2, 2, 3, 3, 4, 4, 5, 5, 5)
 """ShadowQ's priority for each of kombu's. 0, the default, has a level of its own."""
@@ -27,6 +27,8 @@ def attributes_of(envelope: Envelope, *, zero_first: bool) -> dict[str, object]:
     properties = envelope["properties"]
     level = LEVELS[min(max(int(properties.get("priority") or 0), 0), len(LEVELS) - 1)]
     attributes: dict[str, object] = {"shadowq.priority": LEVELS[0] + LEVELS[-1] - level if zero_first else level}
+    if properties.get(GROUP) is not None:
+        attributes[GROUP] = properties[GROUP]
     # An expired task must reach a worker, which marks it as revoked. Otherwise its result would be pending for ever.
     if properties.get("expiration") and "task" not in envelope["headers"]:
         attributes["shadowq.expires-at"] = f"{time.time() + int(properties['expiration']) / 1000:.3f}"
@@ -39,7 +41,8 @@ def due_unix_s(envelope: Envelope) -> float:
         eta = datetime.fromisoformat(envelope["headers"]["eta"])
         if eta.tzinfo and "task" in envelope["headers"]:
             return eta.timestamp()
-    return 0
+    delay_s = envelope["properties"].get("DelaySeconds")  # as with kombu's transport for SQS
+    return time.time() + float(delay_s) if delay_s else 0
 
 
 def envelope_of(delivery: Delivery) -> Envelope:
@@ -48,6 +51,8 @@ def envelope_of(delivery: Delivery) -> Envelope:
     envelope: Envelope = loads(delivery.body)
     envelope["properties"]["delivery_tag"] = _tag(delivery)
     envelope["properties"]["delivery_info"]["redelivered"] = delivery.receive_count > 1
+    if REDRIVEN in delivery.attributes and "task" in envelope["headers"]:  # a redrive lifts every deadline
+        envelope["headers"]["expires"] = None
     return envelope
 
 

@@ -7,6 +7,7 @@ Threads receive messages. Callbacks run only in the application's thread: in ``d
 from __future__ import annotations
 
 import contextlib
+import importlib
 import os
 import socket
 import sys
@@ -44,6 +45,8 @@ class Transport(virtual.Transport):
         # A new worker must learn from the others which tasks are revoked. Celery asks only on brokers that it knows.
         if mingle := sys.modules.get("celery.worker.consumer.mingle"):
             mingle.Mingle.compatible_transports = {*mingle.Mingle.compatible_transports, self.driver_type}
+        if "celery.worker" in sys.modules:  # kombu may be installed without Celery
+            importlib.import_module("shadowq.contrib.kombu.celery_worker").install()
 
     @property
     def session(self) -> Session:

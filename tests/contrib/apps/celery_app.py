@@ -2,8 +2,11 @@
 
 import json
 import os
+import signal
+import time
 
 from celery import Celery
+from celery.exceptions import Ignore, Reject
 from opentelemetry import trace
 from opentelemetry.instrumentation.celery import CeleryInstrumentor
 from opentelemetry.sdk.trace import TracerProvider
@@ -47,3 +50,18 @@ def repeat(text, times):
 def collect(results):
     journal.note("collect")
     return results
+
+
+@app.task(name="misbehave", bind=True)
+def misbehave(self, how):
+    """It succeeds once the file "mended" exists."""
+    journal.note(how)
+    if os.path.exists(os.path.join(os.environ["JOURNAL"], "mended")) or self.request.retries:
+        return how
+    if how == "retry":
+        raise self.retry(countdown=0)
+    if how == "sleep":
+        time.sleep(60)
+    if how == "kill":
+        os.kill(os.getpid(), signal.SIGKILL)
+    raise {"raise": KeyError("key"), "reject": Reject("no"), "requeue": Reject("again", True), "ignore": Ignore()}[how]

@@ -1,0 +1,228 @@
+"""Ends the message of a Celery task by the task's outcome, which an acknowledgement does not tell.
+
+Model: Celery acknowledges failed tasks too, and by default before they run. So its Request gets a subclass that *owns*
+the message once the task has begun. Celery's acknowledgement then only makes room in the prefetch, and the lease goes
+on. The message's progress counts how often the task has begun, which tells a crashed task from a prefetched one.
+Invariants: a message is deleted only if its task has succeeded, or was retried, revoked or ignored. Workers of other
+brokers in the same process behave as before. The first outcome of a message counts (lease_renewal.py).
+"""
+
+from __future__ import annotations
+
+import functools
+import logging
+import os
+import threading
+import time
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+from billiard.einfo import ExceptionInfo, ExceptionWithTraceback
+from celery import signals
+from celery.exceptions import Ignore, NotRegistered, Reject, Retry, TaskRevokedError, WorkerLostError
+from celery.worker import state, strategy
+from celery.worker.consumer import Consumer
+
+from shadowq.contrib.kombu.channel import Channel
+from shadowq.contrib.queues import PROGRESS, Delivery, Failure, Queues
+from shadowq.protocol.errors import ShadowQError
+from shadowq.protocol.limits import BATCH_MESSAGES_MAX
+
+BEGUN: Final = "begun:"
+"""Begins the progress of a task. The number of its runs that have not ended follows."""
+CRASHES_MAX: Final = 5
+"""For a task with late acknowledgements. Any other task begins only once."""
+TO_SAVE: Final = "shadowq_beginning"
+"""A property that is never sent. It takes a _Beginning to the pool."""
+QUICK_S: Final = 0.05
+CREDIT_S_MAX: Final = 1.0
+"""A task gains credit while its runs follow each other within QUICK_S, and loses it otherwise. With half of this, it
+does not wait until its beginning is saved: a round trip before each run would undo read-ahead."""
+
+log = logging.getLogger(__name__)
+_Celerys: Any = object
+"""Stands for the Request class that Celery has made for a task."""
+
+
+class _Beginning(NamedTuple):
+    """``flush``: only if the task runs in the process that holds the leases."""
+
+    arguments: tuple[str, str, str, int]
+    may_skip: bool
+    flush: Callable[[], object] | None = None
+
+
+class _Pace(threading.local):
+    """For one place in the pool. ``tasks``: by name, (credit, when it last began)."""
+
+    def __init__(self) -> None:
+        self.tasks: dict[str, tuple[float, float]] = {}
+
+
+_pace = _Pace()
+
+
+class _OwningRequest(_Celerys):
+    __slots__ = ()
+    _beginning: _Beginning | None = None
+    _has_expired = _has_recovered = _is_stranded = False
+
+    def __init__(self, message: Any, *arguments: Any, **options: Any) -> None:
+        super().__init__(message, *arguments, **options)
+        self._channel: Channel = message.channel
+        self._delivery: Delivery = self._channel.qos.unacknowledged[message.delivery_tag]
+        self._leases = self._channel.session.leases
+        count = self._delivery.attributes.get(PROGRESS, "").removeprefix(BEGUN)
+        self._crashes = int(count) if count.isdecimal() and self._delivery.receive_count > 1 else 0
+
+    def execute_using_pool(self, pool: Any, **options: Any) -> Any:
+        delivery, is_late = self._delivery, self.task.acks_late
+        if self._crashes >= (CRASHES_MAX if is_late else 1) and not self.revoked():
+            self._give_up()
+            raise TaskRevokedError(self.id)  # Celery then frees the task's place in the pool
+        is_first, prefetch = delivery.receive_count == 1, self._channel.qos.prefetch_count
+        if not (is_first and is_late):
+            may_skip = is_first and self._channel.session.options.read_ahead and prefetch >= BATCH_MESSAGES_MAX
+            arguments = delivery.queue, delivery.handle, f"{BEGUN}{self._crashes + 1}", self._leases.lease_s
+            self._beginning = self.request_dict["properties"][TO_SAVE] = _Beginning(arguments, may_skip)
+        return super().execute_using_pool(pool, **options)
+
+    def on_accepted(self, pid: int, time_accepted: float) -> None:
+        self._own()
+        at_once = bool(self._beginning and self._beginning.may_skip)
+        self._leases.note_progress(self._delivery, f"{BEGUN}{self._crashes + 1}", at_once=at_once)
+        if self._beginning and pid == os.getpid():
+            self.request_dict["properties"][TO_SAVE] = self._beginning._replace(flush=self._leases.flush)
+        super().on_accepted(pid, time_accepted)
+
+    def on_success(self, outcome: Any, **options: Any) -> None:
+        """Celery calls this after any run that has returned to it, and passes failures on to ``on_failure``."""
+        if isinstance(outcome, ExceptionInfo):  # a pool without processes tells of SystemExit in this way
+            self.on_failure(outcome)
+            return
+        if not outcome[0]:
+            self._leases.finish(self._delivery)
+        super().on_success(outcome, **options)
+
+    def on_failure(self, exc_info: Any, *arguments: Any, **options: Any) -> None:
+        self._own()
+        error = exc_info.exception
+        error = error.exc if isinstance(error, ExceptionWithTraceback) else error
+        if isinstance(error, Reject):  # to ask for another run is no crash
+            self._leases.note_progress(self._delivery, f"{BEGUN}{self._crashes}", at_once=False)
+        try:
+            super().on_failure(exc_info, *arguments, **options)
+            if self._is_stranded:
+                self.task.backend.mark_as_failure(self.id, error, request=self._context, store_result=self.store_errors)
+        finally:
+            if self._has_recovered or isinstance(error, Ignore | Retry):
+                self._leases.finish(self._delivery)
+            elif not self._already_cancelled:  # a cancelled task goes back when its connection is closed
+                self._channel.fail(self._delivery, Failure.of(error, exc_info.traceback))
+
+    def send_event(self, type: str, **fields: Any) -> None:
+        """After the loss of a pool's process, only these events tell that the task has not failed."""
+        self._has_recovered |= type in ("task-succeeded", "task-retried")
+        super().send_event(type, **fields)
+
+    def reject(self, requeue: bool = False) -> None:
+        """After an acknowledgement, Celery neither requeues a task nor stores its failure."""
+        self._is_stranded = requeue and self.acknowledged
+        if requeue and not self.acknowledged:
+            self._leases.give_back(self._delivery)
+        super().reject(requeue)
+
+    def maybe_expire(self) -> bool:
+        """Celery would remember an expired task as revoked, and discard it after a redrive."""
+        if self.id not in state.revoked and super().maybe_expire():
+            state.revoked.discard(self.id)
+            self._has_expired = True
+        return self._has_expired
+
+    def _announce_revoked(self, *arguments: Any, **options: Any) -> None:
+        self._own()
+        try:
+            super()._announce_revoked(*arguments, **options)
+        finally:
+            if self._has_expired:
+                self._channel.fail(self._delivery, Failure("it has expired"))
+            else:
+                self._leases.finish(self._delivery)
+
+    def _own(self) -> None:
+        if not self.acknowledged:
+            self._channel.qos.owned.add(self.message.delivery_tag)
+
+    def _give_up(self) -> None:
+        """Celery stores the failure and calls the errbacks, unless the task has stored its success before the crash."""
+        self._own()
+        self.acknowledge()
+        try:
+            raise WorkerLostError("Its worker was lost while the task ran.")
+        except WorkerLostError:
+            self.on_failure(ExceptionInfo())
+
+
+def _save_beginning(task: Any, **_: object) -> None:
+    """It runs in the pool, so that tasks do not wait for each other's round trips."""
+    if (beginning := (task.request.properties or {}).pop(TO_SAVE, None)) is None:
+        return
+    credit_s, begun_s = _pace.tasks.get(task.name, (0, 0))
+    credit_s = min(max(credit_s + QUICK_S - (time.monotonic() - begun_s), 0), CREDIT_S_MAX)
+    if not (beginning.may_skip and credit_s > CREDIT_S_MAX / 2):
+        try:
+            _queues_of(task.app).save_progress(*beginning.arguments)
+            if beginning.flush:  # or a crash would make dead letters of the tasks that have just succeeded
+                beginning.flush()
+        except ShadowQError as error:
+            log.warning("task %s may run again if its worker dies: %s", task.request.id, error)
+    _pace.tasks[task.name] = credit_s, time.monotonic()
+
+
+@functools.lru_cache(maxsize=1)
+def _queues_of(app: Any) -> Queues:
+    queues: Queues = app.connection_for_read().transport.session.queues
+    return queues
+
+
+def _delivery_of(message: Any) -> Delivery | None:
+    """None: it is from another broker, or its consumer has ``no_ack``."""
+    channel = getattr(message, "channel", None)
+    return channel.qos.unacknowledged.get(message.delivery_tag) if isinstance(channel, Channel) else None
+
+
+def _failing(handler: Callable[..., Any]) -> Callable[..., Any]:
+    """``handler``: one of the Consumer's for a message that it cannot run. Its last argument may be an error."""
+
+    @functools.wraps(handler)
+    def handle(consumer: Any, *arguments: Any) -> Any:
+        error = NotRegistered(*arguments[-1].args) if type(arguments[-1]) is KeyError else arguments[-1]
+        for message in arguments:
+            if delivery := _delivery_of(message):
+                message.channel.fail(
+                    delivery, Failure("it is no Celery task") if error is message else Failure.of(error)
+                )
+        return handler(consumer, *arguments)
+
+    return handle
+
+
+@functools.cache
+def install() -> None:
+    """Celery has no hook that tells the outcome of every task to the process that holds its message."""
+    create_request_cls, create_task_handler = strategy.create_request_cls, Consumer.create_task_handler
+
+    def create_class(base: Any, task: Any, *arguments: Any, **options: Any) -> Any:
+        plain = create_request_cls(base, task, *arguments, **options)
+        owning = type(plain.__name__, (_OwningRequest, plain), {})
+        return lambda message, **given: (owning if _delivery_of(message) else plain)(message, **given)
+
+    def create_handler(consumer: Any, *arguments: Any, **options: Any) -> Any:
+        if isinstance(channel := getattr(consumer.task_consumer, "channel", None), Channel):
+            channel.serves_celery = True
+        return create_task_handler(consumer, *arguments, **options)
+
+    strategy.create_request_cls, Consumer.create_task_handler = create_class, create_handler
+    for name in ("on_decode_error", "on_invalid_task", "on_unknown_message", "on_unknown_task"):
+        setattr(Consumer, name, _failing(getattr(Consumer, name)))
+    signals.task_prerun.connect(_save_beginning)
