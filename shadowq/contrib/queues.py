@@ -120,6 +120,7 @@ class Queues:
         wanted = changes = self._wanted(retention_s)
         try:
             present = self.attributes(queue, "All", *self._needed, *wanted)
+            self.add_dead_letter_queue(queue)  # first, since a queue's regions may not be fewer than its dead letters'
             changes = {name: text for name, text in self._needed.items() if name not in present}
             changes |= {name: text for name, text in wanted.items() if text != present.get(name, "")}
             for name in (changes.keys() & present).intersection(OPERATORS_LIMITS):
@@ -132,13 +133,12 @@ class Queues:
                 raise
             text = "queue %s needs the attributes %s. Set them, or allow this worker to get and set attributes: %s"
             log.error(text, queue, changes or self._needed, error)
-        self.add_dead_letter_queue(queue)
 
     def add_dead_letter_queue(self, queue: str) -> None:
         """A RedrivePolicy that exists stays as it is. A refusal is logged."""
         dead, policy = dead_letter_queue_name(queue), ""
         try:
-            present = self.attributes(queue, "RedrivePolicy", "QueueArn", *INHERITED)
+            present = self.attributes(queue, "RedrivePolicy", "QueueArn", *INHERITED) | self._asked
             policy, arn = present.get("RedrivePolicy", ""), f"{present['QueueArn'].rpartition(':')[0]}:{dead}"
             if not policy or f':{dead}"' in policy:
                 self._provide(dead, dead_letter_queue_attributes(present))

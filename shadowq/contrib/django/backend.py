@@ -94,7 +94,7 @@ class ShadowQBackend(BaseTaskBackend):
     supports_get_result = True
     supports_priority = True
 
-    @sensitive_variables()
+    @sensitive_variables()  # type: ignore[untyped-decorator]
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
         super().__init__(alias, params)
         hide_secret(self.options)

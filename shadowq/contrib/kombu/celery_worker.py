@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from billiard.einfo import ExceptionInfo, ExceptionWithTraceback
+from billiard.einfo import ExceptionInfo, ExceptionWithTraceback  # type: ignore[import-untyped]
 from celery import signals
 from celery.exceptions import Ignore, NotRegistered, Reject, Retry, TaskRevokedError, WorkerLostError
 from celery.worker import state, strategy
@@ -63,7 +63,6 @@ _pace = _Pace()
 
 
 class _OwningRequest(_Celerys):
-    __slots__ = ()
     _beginning: _Beginning | None = None
     _has_expired = _has_recovered = _is_stranded = False
 

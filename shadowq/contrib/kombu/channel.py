@@ -267,7 +267,7 @@ class Channel(virtual.Channel):
             lingers=bool(no_ack),
             in_order=lambda: no_ack or not self._qos.prefetch_count,
             read_ahead=self._qos.read_ahead if session.options.read_ahead else None,
-            prepare=lambda: self.serves_celery and session.topology.prepare(name),
+            prepare=lambda: session.topology.prepare(name) if self.serves_celery else None,
         )
         session.inbox.subscribe(subscription)
         return consumer_tag

@@ -56,4 +56,4 @@ def _backend(alias: str) -> ShadowQBackend:
         raise CommandError(str(error)) from None
     if not isinstance(backend, ShadowQBackend):
         raise CommandError(f"TASKS[{alias!r}]['BACKEND'] is not shadowq.contrib.django.backend.ShadowQBackend")
-    return backend
+    return backend  # type: ignore[no-any-return]
