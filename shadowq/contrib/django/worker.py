@@ -11,6 +11,7 @@ A task that may have crashed earlier workers runs alone.
 from __future__ import annotations
 
 import contextlib
+import importlib
 import inspect
 import logging
 import sys
@@ -43,9 +44,7 @@ STOP_CHECK_S: Final = 0.2
 _UNEVALUATED: dict[str, Any] = {}
 """Since Python 3.14, annotations are lazy, and may name what only a type checker imports."""
 if sys.version_info >= (3, 14):
-    import annotationlib
-
-    _UNEVALUATED["annotation_format"] = annotationlib.Format.STRING
+    _UNEVALUATED["annotation_format"] = importlib.import_module("annotationlib").Format.STRING
 
 log = logging.getLogger(__name__)
 

@@ -17,11 +17,11 @@ import time
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from billiard.einfo import ExceptionInfo, ExceptionWithTraceback  # type: ignore[import-untyped]
 from celery import signals
 from celery.exceptions import Ignore, NotRegistered, Reject, Retry, TaskRevokedError, WorkerLostError
 from celery.worker import state, strategy
 from celery.worker.consumer import Consumer
+from celery.worker.request import ExceptionInfo, ExceptionWithTraceback
 
 from shadowq.contrib.kombu.channel import Channel
 from shadowq.contrib.queues import PROGRESS, Delivery, Failure, Queues
