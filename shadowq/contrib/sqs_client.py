@@ -81,11 +81,11 @@ class Address:
     region: str = DEFAULT_REGION
 
     def __post_init__(self) -> None:
-        """A grant for ``shop-*`` covers every prefix that begins with ``shop-``. So only ``shop+NAME`` may."""
-        if not re.fullmatch(r"[\w+]*", self.prefix, re.ASCII):
+        """A grant for ``shop-*`` covers every prefix that begins with ``shop-``. With a key, that must be asked for."""
+        if self.key and not re.fullmatch(r"[\w+]*", self.prefix, re.ASCII):
             raise ValueError(
-                "the prefix of a ShadowQ URL may have only letters, digits, _ and +, because a grant for shop-* also "
-                "covers shop-eu. Write shop_eu for queues of their own, or shop+eu to keep the queues shop-eu-*"
+                "with a key, the prefix of a ShadowQ URL may have only letters, digits, _ and +, because a grant for "
+                "shop-* also covers shop-eu. Write shop_eu for queues of their own, or shop+eu to keep shop-eu-*"
             )
 
     def authority(self, index: int) -> str:

@@ -25,8 +25,8 @@ DAY_S = 86_400
     [
         *("", "amqp://a", "shadowq://k:hush/hush@a", "shadowq://a;shadowqs://b", "shadowq://k:hush@a?ssl_ca_certs=x"),
         *(
-            "shadowq://a/shop-eu",
-            "shadowq://a/shop.eu",
+            "shadowq://k:hush@a/shop-eu",
+            "shadowq://k:hush@a/shop.eu",
             "shadowq://a;shadowq://k:hush@b",
             "shadowq://a/x;shadowq://b/y",
         ),
@@ -39,7 +39,8 @@ def test_a_bad_url_is_refused_without_its_secret(text: str) -> None:
 
 
 def test_a_prefix_lies_within_another_only_on_request() -> None:
-    assert queues_at("shadowq://a/shop+eu").name_for("celery") == "shop-eu-celery"
+    assert queues_at("shadowq://k:hush@a/shop.eu").name_for("celery") == "shop-eu-celery"
+    assert queues_at("shadowq://k:hush@a/shop.eu").name_for("celery") == "shop-eu-celery"
 
 
 def test_names_that_sqs_forbids_stay_apart(url: str) -> None:
