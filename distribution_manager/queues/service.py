@@ -250,13 +250,7 @@ class QueueService(MessageCalls):
         check_growth(queue, queue_transactions.changed(queue, changes, tags))  # before the checks that cost more
         if attributes:
             check_throughput({**queue.attributes, **changes})
-        self._check_upgraded_for(changes)
-        await self.check_honoured_change(queue, changes)
-        self.check_policy(queue.name, changes.get("Policy"))
-        await self._task_checks.attributes(queue.name, queue.attributes, changes, asker)
-        await self._check_dead_letter_queue(queue.name, given.get("RedrivePolicy", ""))
-        if given.keys() & {SHADOW_FACTOR, *PLACES}:
-            check_changed_placement(queue, given, self.regions())
+        await self._check_change(queue, given, changes, asker)
         grows = (
             self._cluster.version >= versions.GROWING_SHADOW_FACTOR
             and SHADOW_FACTOR in changes
@@ -302,6 +296,18 @@ class QueueService(MessageCalls):
             await together(self.execute(after, shard, one, principal) for shard, one in commands.items())
         await self.renew_consent(queue.name, targets_in(changes))
         return after
+
+    async def _check_change(
+        self, queue: QueueMetadata, given: Mapping[str, str], changes: Mapping[str, str | None], asker: Asker
+    ) -> None:
+        """Checks a change against the cluster and other queues. ``changes`` also has what ``given`` implies."""
+        self._check_upgraded_for(changes)
+        await self.check_honoured_change(queue, changes)
+        self.check_policy(queue.name, changes.get("Policy"))
+        await self._task_checks.attributes(queue.name, queue.attributes, changes, asker)
+        await self._check_dead_letter_queue(queue.name, given.get("RedrivePolicy", ""))
+        if given.keys() & {SHADOW_FACTOR, *PLACES}:
+            check_changed_placement(queue, given, self.regions())
 
     async def renew_consent(self, source: str, targets: Iterable[str]) -> None:
         """Opens these queues to the source. Somebody who has the rights has just pointed it at them."""
