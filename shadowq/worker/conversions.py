@@ -1,7 +1,6 @@
-"""Finds where a value arrives as something other than what was passed.
+"""Finds where a value would arrive as something other than what was passed.
 
-Invariant: a ``Conversion`` names types and fields, but no value, key or index. Python shows a warning once for each
-text, and values may be secret.
+Invariant: a ``Conversion`` names types and fields, but no value, key or index, because values may be secret.
 """
 
 from __future__ import annotations
@@ -19,29 +18,32 @@ from typing import Any, Literal, NamedTuple, Union
 from uuid import UUID
 
 from shadowq.worker.records import ABSENT, CLASSES_CACHED_MAX, field_names, is_model, state_of
-from shadowq.worker.type_structure import is_alias, is_typed_dict, members_of, name_of, split
+from shadowq.worker.tags import MAPPINGS, MOMENTS, SCALARS, SEQUENCES
+from shadowq.worker.type_structure import is_alias, is_typed_dict, kinds_in, members_of, name_of, split
 
 _EXACT = frozenset({str, int, bool, NoneType, bytes, date, timedelta, UUID})
 """Equal values of one of these types cannot be told apart, unlike 0.0 and -0.0."""
 
 _COLLECTIONS = (list, dict, tuple, set, frozenset, deque)
 _JSON = (str, int, float, bool, NoneType, list, dict)
+_TAGGED = (*_JSON, *SCALARS, *MOMENTS, *SEQUENCES, *MAPPINGS)
 _ITEM, _KEY = "[...]", "[a key]"
 _CHANGED = (
-    "arrives with another value. Keep it in a public field, "
+    "would arrive with another value. Keep it in a public field, "
     "and make sure that __post_init__, converters and validators do not change it a second time"
 )
-_ZONE = (
-    "arrives without its time zone's rules or its fold. "
-    "Convert it to UTC first, and pass the zone's name separately if it is needed"
-)
+_ZONE = "would arrive without its time zone's rules. Convert it to UTC or to a zoneinfo.ZoneInfo first"
 
 _Parts = Iterable[tuple[str, Any, Any]]
 """For each part of a value: the step that leads to it, what was given, and what has arrived."""
 
 
 class ConversionWarning(UserWarning):
-    """An argument of ``submit`` will reach its function as another type or value. A filter can make this an error."""
+    """Never issued as a warning: ``submit`` raises a TypeError that is also one of these."""
+
+
+class ArgumentError(TypeError, ConversionWarning):
+    """An argument would not reach its function as it was passed."""
 
 
 class Conversion(NamedTuple):
@@ -50,14 +52,10 @@ class Conversion(NamedTuple):
     place: str
     text: str
 
-    @property
-    def is_of_time_zone(self) -> bool:
-        return self.text == _ZONE
-
 
 def _retyped(place: str, given: object, arrives: str) -> Conversion:
     remedy = f"Make its annotation and its type agree, or convert it to {arrives} first"
-    return Conversion(place, f"has the type {name_of(given)}, but arrives as {arrives}. {remedy}")
+    return Conversion(place, f"has the type {name_of(given)}, but would arrive as {arrives}. {remedy}")
 
 
 def conversion_of(value: object, decoded: object) -> Conversion | None:
@@ -153,19 +151,24 @@ def _zone_of(moment: datetime | time) -> object:
     return moment.tzinfo if offset is None else offset
 
 
-def conversion_between(made: Any, taken: Any, place: str = "", outer: tuple[object, ...] = ()) -> Conversion | None:
-    """What happens to a value that is stored by the annotation ``made``, and decoded by the annotation ``taken``."""
+def conversion_between(
+    made: Any, taken: Any, tags: bool, place: str = "", outer: tuple[object, ...] = ()
+) -> Conversion | None:
+    """What happens to a value that is stored by the annotation ``made``, and decoded by the annotation ``taken``.
+
+    With ``tags``, what is certain to happen even if the value is stored anew with tags. Without, what may happen.
+    """
     if made == taken or (made, taken) in outer:
         return None
     outer = (*outer, (made, taken))
-    targets = _choices(taken)
-    for kind, arguments in _choices(made):
-        if kind in (Any, NoneType):
+    targets = choices_of(taken)
+    for kind, arguments in choices_of(made):
+        if kind is NoneType or (kind is Any and (tags or kinds_in([taken]) <= {*_JSON, Any, Union, Literal})):
             continue
         found: list[Conversion | None] = []
         for target, its_arguments in targets:
-            if (inner := _inner(kind, arguments, target, its_arguments)) is not None:
-                each = (conversion_between(one, other, place + step, outer) for step, one, other in inner)
+            if (inner := _inner(kind, arguments, target, its_arguments, tags)) is not None:
+                each = (conversion_between(one, other, tags, place + step, outer) for step, one, other in inner)
                 found.append(next(filter(None, each), None))
         if not found:
             names = ["plain JSON" if target is Any else name_of(target) for target, _ in targets]
@@ -175,18 +178,19 @@ def conversion_between(made: Any, taken: Any, place: str = "", outer: tuple[obje
     return None
 
 
-def _choices(annotation: Any) -> list[tuple[Any, tuple[Any, ...]]]:
+def choices_of(annotation: Any) -> list[tuple[Any, tuple[Any, ...]]]:
+    """The classes that it allows, each with its arguments."""
     kind, arguments = split(annotation)
     if kind is Literal:
         return [(type(one), ()) for one in arguments]
     if kind is Union or is_alias(kind):
         inner = arguments if kind is Union else members_of(kind).values()
-        return [choice for one in inner for choice in _choices(one)]
+        return [choice for one in inner for choice in choices_of(one)]
     return [(kind, tuple(one for one in arguments if one is not ...))]
 
 
 def _inner(
-    kind: Any, arguments: tuple[Any, ...], target: Any, its_arguments: tuple[Any, ...]
+    kind: Any, arguments: tuple[Any, ...], target: Any, its_arguments: tuple[Any, ...], tags: bool
 ) -> list[tuple[str, Any, Any]] | None:
     """The pairs of annotations inside two types. None if a value of ``kind`` does not stay one as a ``target``."""
     if is_typed_dict(kind) and is_typed_dict(target):
@@ -196,7 +200,10 @@ def _inner(
         return [(f"[{key!r}]", one, (Any, *its_arguments)[-1]) for key, one in members_of(kind).items()]
     if kind is dict and target in (dict, Any):
         (key, item), (its_key, its_item) = arguments or (Any, Any), its_arguments or (Any, Any)
-        return [(_KEY, key, str if split(its_key)[0] is Any else its_key), (_ITEM, item, its_item)]
-    if kind is target or (target is Any and kind in _JSON):
-        return list(zip(repeat(_ITEM), arguments, cycle(its_arguments or [Any]), strict=False))
-    return [] if (kind, target) == (int, float) or (kind is dict and is_typed_dict(target)) else None
+        return [(_KEY, key, str if split(its_key)[0] is Any and not tags else its_key), (_ITEM, item, its_item)]
+    if kind is target or (target is Any and kind in (_TAGGED if tags else _JSON)):
+        ours, theirs = arguments or (Any,), its_arguments or (Any,)
+        return list(zip([_ITEM] * max(len(ours), len(theirs)), cycle(ours), cycle(theirs), strict=False))
+    if kind is dict and is_typed_dict(target):
+        return [("", Any, target)]
+    return [] if (kind, target) == (int, float) else None

@@ -9,9 +9,8 @@ may understand: neither while a newer one has declared the queue, nor while one 
 from __future__ import annotations
 
 import inspect
-import logging
 import re
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial, update_wrapper
 from typing import Any, Generic, ParamSpec, Protocol, TypeVar, Unpack, overload
@@ -38,7 +37,6 @@ P = ParamSpec("P")
 R = TypeVar("R")
 D = TypeVar("D")
 
-log = logging.getLogger("shadowq.worker")
 _is_name = re.compile(r"[\w-]{1,70}", re.ASCII).fullmatch
 
 
@@ -80,8 +78,8 @@ class Submitter(Generic[P, R]):
 
     def job(self, task: str) -> Job[R]:
         """An earlier call, by its id or name."""
-        group = self._options.get("group", "")
-        return Job(self._queue.name, task, group, self._client, self._signature.result, self._signature.result_type)
+        group, signature = self._options.get("group", ""), self._signature
+        return Job(self._queue.name, task, group, self._client, signature.result, signature.result_type, self.name)
 
     def _submission(self, args: Sequence[object], kwargs: Mapping[str, object]) -> Call[str]:
         body = self._signature.body(args, kwargs, self._queue.name, self._options.get("group", ""))
@@ -97,9 +95,9 @@ class Submitter(Generic[P, R]):
 class Function(Submitter[P, R], Generic[P, R, D]):
     """``R``: its result. ``D``: what a direct call returns, which for an ``async def`` is a coroutine."""
 
-    def __init__(self, name: str, queue: Queue, function: Callable[P, D]) -> None:
+    def __init__(self, name: str, queue: Queue, function: Callable[P, D], removed: Collection[str] = ()) -> None:
         update_wrapper(self, function, updated=())
-        super().__init__(name, queue, Signature(name, function))
+        super().__init__(name, queue, Signature(name, function, removed))
         self._function = function
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> D:
@@ -110,11 +108,8 @@ class Function(Submitter[P, R], Generic[P, R, D]):
         """A handler's process finds it by importing its module."""
         return self._function.__qualname__
 
-    def _decoding(self, *, ignore_unknown_fields: bool) -> Decoding:
-        return Decoding(partial(self._decode, ignore_unknown_fields), inspect.iscoroutinefunction(self._function))
-
-    def _decode(self, ignore_unknown_fields: bool, task: Task) -> Callable[[Task], object]:
-        return partial(self._call, self._signature.arguments(task.body, ignore_unknown_fields=ignore_unknown_fields))
+    def _decode(self, task: Task) -> Callable[[Task], object]:
+        return partial(self._call, self._signature.arguments(task.body, self._queue._signatures))
 
     def _call(self, arguments: dict[str, Any], _: Task) -> object:
         function: Callable[..., object] = self._function
@@ -149,7 +144,6 @@ class Queue:
         self._handlers: dict[str | bytes, Handler] = {}
         self._signatures: dict[str, Signature] = {}
         self._schedules: dict[str, str] = {}
-        self._ignoring_fields: set[str | bytes] = set()
 
     def task(
         self,
@@ -161,10 +155,12 @@ class Queue:
         cron: str = "",
         time_zone: str = "UTC",
         overlap: bool = True,
+        removed: Collection[str] = (),
     ) -> Decorator:
         """``name``: by default the function's. Stored tasks have it, so keep it when you rename the function.
 
         ``overlap`` False: the schedule skips its runs while an earlier one has not ended.
+        ``removed``: former parameters and fields that stored calls may still have, such as "note" or "order.note".
         """
         if not isinstance(name, str):
             raise TypeError("write the decorator with parentheses: @queue.task()")
@@ -174,25 +170,21 @@ class Queue:
 
         def register(function: Callable[..., Any], /) -> Any:
             check_function(function, process=self.fallback.process)
-            made: Function[..., Any, Any] = Function(name or function.__name__, self, function)
+            made: Function[..., Any, Any] = Function(name or function.__name__, self, function, removed)
             if not _is_name(made.name):
                 raise ValueError(f"give {made.name} a name= of 1 to 70 ASCII letters, digits, - and _")
             if made.name in self._handlers:
                 raise ValueError(f"queue {self.name} has a function {made.name} already: give one of them a name=")
             if cron:
                 self._schedule(made, cron, time_zone, overlap=overlap)
-            tolerant = replace(
+            self._handlers[made.name] = replace(
                 self.fallback,
-                function=made._decoding(ignore_unknown_fields=True),
+                function=Decoding(made._decode, inspect.iscoroutinefunction(function)),
                 timeout_s=timeout_s,
                 backoff=backoff,
                 attempts=attempts,
                 prepare=fetch_results,
-            )
-            self._handlers[made.name] = replace(
-                tolerant,
-                function=made._decoding(ignore_unknown_fields=False),
-                on_mismatch=partial(self._leave_to_newer, tolerant),
+                on_mismatch=self._leave_to_newer,
             )
             self._signatures[made.name] = made._signature
             self._declared.modules[made.name] = re.sub(r"[^\w.]", "_", made.__module__ or "")
@@ -235,20 +227,15 @@ class Queue:
         ):
             raise NotHere(f"this worker lacks the function {excerpt(repr(name))} of queue {self.name}")
 
-    async def _leave_to_newer(self, tolerant: Handler, mismatch: Mismatch, task: Task, client: Client) -> Handler:
+    async def _leave_to_newer(self, mismatch: Mismatch, task: Task, client: Client) -> Handler:
         """Newer code may not have started, or may differ only in its validators, which no declaration shows.
 
-        But a call of the wrong type is more likely a bug, and an unknown field one that was removed.
+        But a call of the wrong type is more likely a bug.
         """
-        is_early = _may_be_deploying(task) and not (mismatch.is_of_type or mismatch.only_unknown_fields)
+        is_early = _may_be_deploying(task) and not mismatch.is_of_type
         if is_early or self._applied.is_outdated(await client.attributes(self.name)):
             raise NotHere(f"this worker does not understand a call on queue {self.name}: {mismatch}")
-        if not mismatch.only_unknown_fields:
-            raise mismatch
-        if (name := task.metadata[FUNCTION]) not in self._ignoring_fields:
-            self._ignoring_fields.add(name)
-            log.warning("%s. No newer worker has declared the queue, so such fields are ignored", mismatch)
-        return tolerant
+        raise mismatch
 
     async def _unknown(self, task: Task) -> None:
         if FUNCTION not in task.metadata:

@@ -11,6 +11,7 @@ from shadowq.protocol.errors import ShadowQError
 from shadowq.v1 import NO_RESULT
 from shadowq.worker.blocking import BlockingClient, run_async
 from shadowq.worker.client import Client, Status
+from shadowq.worker.task import ResultUnavailable as ResultUnavailable  # noqa: PLC0414 - its released import path
 
 MISUSE = "job.output has no value here: pass it to submit as a whole argument, or in a list of only outputs"
 
@@ -30,10 +31,6 @@ class TaskFailed(ShadowQError):
         return "\n".join([text, *(last.traceback.rstrip() or last.error for last in status.failures[-1:])])
 
 
-class ResultUnavailable(ShadowQError):
-    """The task has succeeded, but what it returned could not be stored. Do not submit it again."""
-
-
 @dataclass(frozen=True)
 class Job(Generic[R_co]):
     """Every method raises ClientError. Those that begin with "a" are for ``async`` code."""
@@ -44,11 +41,13 @@ class Job(Generic[R_co]):
     _client: BlockingClient = field(repr=False, compare=False)
     _decode: Callable[[str], R_co] = field(repr=False, compare=False)
     _result_type: Callable[[], object] | None = field(default=None, repr=False, compare=False)
+    _function: str = field(default="", repr=False, compare=False)
 
     @property
     def output(self) -> R_co:
         """A placeholder for the result in the arguments of another ``submit``. That task waits for this one."""
-        return cast("R_co", Output(self.queue, self.group, self.id, self._result_type() if self._result_type else Any))
+        annotation = self._result_type() if self._result_type else Any
+        return cast("R_co", Output(self.queue, self.group, self.id, annotation, self._function))
 
     def result(self, timeout_s: float | None = None) -> R_co:
         """Waits for the result. Raises TaskFailed, ResultUnavailable, TimeoutError."""
@@ -85,9 +84,10 @@ class Job(Generic[R_co]):
 class Output:
     """Stands for a result among the next task's arguments. Type checkers take it for that, so other uses must fail."""
 
-    def __init__(self, queue: str, group: str, task: str, annotation: object) -> None:
+    def __init__(self, queue: str, group: str, task: str, annotation: object, function: str) -> None:
         self._origin = queue, group, task
         self._annotation = annotation
+        self._function = function
 
     def __getattr__(self, name: str) -> NoReturn:
         raise AttributeError(MISUSE)
@@ -101,6 +101,10 @@ class Output:
 def type_of(output: Output) -> Any:
     """The annotation of its function's result."""
     return output._annotation
+
+
+def function_of(output: Output) -> str:
+    return output._function
 
 
 def task_of(output: Output, queue: str, group: str) -> str:

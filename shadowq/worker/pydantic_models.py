@@ -45,12 +45,15 @@ def dump(value: Any, *, sparse: bool = False) -> Any:
     return _completed(value, stored, sparse)
 
 
-def load(adapter: Any, stored: object) -> Any:
-    """Raises ValueError."""
-    text = msgspec.json.encode(stored)
-    is_marked = UNSET_KEY.encode() in text
+def load(adapter: Any, stored: object, *, is_json: bool = True) -> Any:
+    """JSON may come from anywhere, and so may use aliases. What tags have brought back does not. Raises ValueError."""
+    text = msgspec.json.encode(stored) if is_json else b""
+    is_marked = not is_json or UNSET_KEY.encode() in text
     try:
-        value = adapter.validate_json(msgspec.json.encode(_unmarked(stored)) if is_marked else text, by_name=True)
+        if is_json:
+            value = adapter.validate_json(msgspec.json.encode(_unmarked(stored)) if is_marked else text, by_name=True)
+        else:
+            value = adapter.validate_python(_unmarked(stored), strict=False, by_alias=False, by_name=True)
     except import_module("pydantic").ValidationError as error:
         # Pydantic's own message quotes the input, which may be a secret.
         problems = (f"{one['msg']} - at `{'.'.join(map(str, ['$', *one['loc']]))}`" for one in error.errors())
@@ -92,10 +95,10 @@ def _can_be_left_out(value: object, field: Any) -> bool:
     return type(value) is type(default) and bool(value == default)
 
 
-def _unmarked(stored: object) -> object:
-    if isinstance(stored, dict):
+def _unmarked(stored: Any) -> object:
+    if type(stored) is dict:
         return {key: _unmarked(one) for key, one in stored.items() if key != UNSET_KEY}
-    return [_unmarked(one) for one in stored] if isinstance(stored, list) else stored
+    return type(stored)(map(_unmarked, stored)) if isinstance(stored, list | tuple) else stored
 
 
 def _restore_unset(value: Any, stored: Any) -> None:

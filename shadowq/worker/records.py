@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 from collections import deque
-from collections.abc import Iterator
-from functools import cached_property, lru_cache
+from collections.abc import Collection, Iterator
+from fnmatch import fnmatchcase
+from functools import cached_property, lru_cache, partial
 from typing import Any
 
 import msgspec
@@ -48,12 +50,45 @@ def state_of(value: Any) -> dict[str, Any]:
     return state
 
 
+def fields_of(record: Any) -> dict[str, Any]:
+    """The fields that it has, by their stored names."""
+    kind: Any = type(record)
+    if isinstance(record, msgspec.Struct):
+        config = kind.__struct_config__
+        fields = {} if config.tag is None else {config.tag_field: config.tag}
+        fields |= zip(kind.__struct_encode_fields__, msgspec.structs.astuple(record), strict=True)
+    elif is_model(kind):
+        fields = {name: vars(record).get(name, ABSENT) for name in kind.model_fields}
+        unset = [name for name in fields if name not in record.model_fields_set]
+        fields |= (record.model_extra or {}) | {UNSET_KEY: unset or ABSENT}
+    else:
+        fields = {name: getattr(record, name, ABSENT) for name in field_names(kind) or ()}
+    return {key: one for key, one in fields.items() if one is not ABSENT and one is not msgspec.UNSET}
+
+
+def record_of(kind: Any, fields: dict[str, Any]) -> Any:
+    """The reverse of ``fields_of``, also for a TypedDict, but not for a model. Raises TypeError."""
+    if field_names(kind) is None:
+        return fields
+    if issubclass(kind, msgspec.Struct):
+        names = zip(kind.__struct_fields__, kind.__struct_encode_fields__, strict=True)
+        return kind(**{name: fields[key] for name, key in names if key in fields})
+    known = [one for one in getattr(kind, "__attrs_attrs__", None) or dataclasses.fields(kind) if one.name in fields]
+    record = kind(**{getattr(one, "alias", one.name): fields[one.name] for one in known if one.init})
+    for one in known:
+        if not (one.init or getattr(record, one.name, None) == fields[one.name]):
+            object.__setattr__(record, one.name, fields[one.name])
+    return record
+
+
 def parts_of(value: Any, stored: Any) -> Iterator[tuple[Any, Any]]:
     """For each key or index of the JSON ``stored``, the part of ``value`` that it stands for, or ABSENT."""
     kind: Any = type(value)
     if is_model(kind) and kind.__pydantic_root_model__:
         yield from parts_of(value.root, stored)
-    elif isinstance(stored, list) and isinstance(value, list | tuple | set | frozenset | deque):
+    elif hasattr(kind, "get_secret_value"):
+        yield from parts_of(value.get_secret_value(), stored)
+    elif isinstance(stored, list | tuple) and isinstance(value, list | tuple | set | frozenset | deque):
         yield from zip(range(len(stored)), value, strict=False)
     elif isinstance(stored, list) and isinstance(value, msgspec.Struct):
         items = [None] * (value.__struct_config__.tag is not None) + list(msgspec.structs.astuple(value))
@@ -64,40 +99,52 @@ def parts_of(value: Any, stored: Any) -> Iterator[tuple[Any, Any]]:
         else:  # decoding has changed the keys, for example to numbers
             yield from zip(stored, value.values(), strict=False)
     elif isinstance(stored, dict) and field_names(kind) is not None:
-        fields = _by_stored_key(value)
+        fields = _by_stored_key(value, stored)
         yield from ((key, fields.get(key, ABSENT)) for key in stored)
 
 
-def _by_stored_key(record: Any) -> dict[Any, Any]:
+def _by_stored_key(record: Any, stored: dict[str, Any]) -> dict[Any, Any]:
+    """An alias can be another field's name. It then counts only if ``stored`` has more than names."""
     kind: Any = type(record)
     if isinstance(record, msgspec.Struct):
         fields = dict(zip(kind.__struct_encode_fields__, msgspec.structs.astuple(record), strict=True))
         return {kind.__struct_config__.tag_field: None, **fields}
-    if not is_model(kind):
-        return {name: getattr(record, name, None) for name in field_names(kind) or ()}
-    fields = {UNSET_KEY: None, **(record.model_extra or {})}
-    for name, field in kind.model_fields.items():
-        for key in (name, *getattr(field.validation_alias, "choices", [field.validation_alias])):
+    read = vars(record).get if is_model(kind) else partial(getattr, record)
+    fields = {name: read(name, None) for name in field_names(kind) or ()}
+    if is_model(kind):
+        fields = {UNSET_KEY: None, **(record.model_extra or {}), **fields}
+    if stored.keys() <= fields.keys():
+        return fields
+    for name, field in getattr(kind, "__pydantic_fields__", {}).items():
+        for key in getattr(field.validation_alias, "choices", [field.validation_alias]):
             if hasattr(key, "path"):
                 fields.setdefault(key.path[0], None)
             else:
-                fields[key] = vars(record).get(name)
+                fields[key] = read(name, None)
     return fields
 
 
-def dropped_field(value: object, stored: Any) -> str | None:
-    """A field of the JSON ``stored``, at any depth, that is not in the ``value`` that was decoded from it."""
-    pairs = [(value, stored)]
-    for whole, data in pairs:
+def dropped_field(value: object, stored: Any, name: str = "", removed: Collection[str] = ()) -> str | None:
+    """The path of a field of ``stored``, at any depth, that is not in the ``value`` that was decoded from it.
+
+    A path such as ``order.lines.note`` begins with ``name``, and has no indexes of lists. ``removed``: paths to pass
+    over, in which ``*`` stands for anything.
+    """
+    pairs = [(value, stored, name)]
+    for whole, data, path in pairs:
         if isinstance(whole, set | frozenset) and whole and isinstance(data, list):
             # A set has forgotten its order, so a stored item may be any of its members.
             for item in data:
-                if all(dropped_field(member, item) is not None for member in whole):
-                    return dropped_field(next(iter(whole)), item)
+                if all(dropped_field(member, item, path, removed) is not None for member in whole):
+                    return dropped_field(next(iter(whole)), item, path, removed)
             continue
         for key, part in parts_of(whole, data):
             if part is ABSENT:
-                return str(key)
-            if isinstance(data[key], dict | list):
-                pairs.append((part, data[key]))
+                if not any(fnmatchcase(f"{path}.{key}", one) for one in removed):
+                    return f"{path}.{key}"
+            elif isinstance(data[key], dict | list | tuple):
+                pairs.append((part, data[key], f"{path}.{key}" if isinstance(data, dict) else path))
+            elif isinstance(data[key], str) and (isinstance(part, dict | list) or is_model(type(part))):
+                with contextlib.suppress(msgspec.DecodeError):  # pydantic.Json stores a part as text
+                    pairs.append((part, msgspec.json.decode(data[key]), f"{path}.{key}"))
     return None

@@ -1,6 +1,9 @@
 """A function's arguments and result as JSON, by its annotations.
 
-Invariant: a value arrives as it was given, or whoever gave it is told: by an error, a warning or a line in the log.
+Model: an argument that plain JSON cannot bring back is stored under its name with a suffix. A worker of release 0.5
+takes that for an unknown parameter, and so leaves the call to a newer one.
+Invariants: a value arrives as it was given, or whoever gives or reads it gets an error. No part of a stored value is
+dropped, unless the function declares it as removed.
 """
 
 from __future__ import annotations
@@ -8,11 +11,10 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import inspect
-import logging
 import re
 import sys
-import warnings
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
+from itertools import cycle
 from types import GenericAlias
 from typing import Any, get_type_hints
 
@@ -20,20 +22,31 @@ import msgspec
 
 from shadowq.text.quoting import excerpt
 from shadowq.v1.texts import NOT_TEXT
-from shadowq.worker.codec import BAD_VALUE, Codec, unknown_field
-from shadowq.worker.conversions import Conversion, ConversionWarning, conversion_between
+from shadowq.worker.codec import BAD_VALUE, TAGGED, Codec, unknown_field
+from shadowq.worker.conversions import ArgumentError, choices_of, conversion_between
 from shadowq.worker.handler import Mismatch
-from shadowq.worker.jobs import Output, task_of, type_of
-from shadowq.worker.task import Fail, unstorable
+from shadowq.worker.jobs import Output, function_of, task_of, type_of
+from shadowq.worker.tags import tagged, untagged
+from shadowq.worker.task import Fail, ResultUnavailable, unstorable
 from shadowq.worker.type_structure import structure_of
 
-log = logging.getLogger("shadowq.worker")
+if sys.version_info >= (3, 14):
+    from annotationlib import Format
+
+    _UNEVALUATED: dict[str, Any] = {"annotation_format": Format.FORWARDREF}
+else:
+    _UNEVALUATED: dict[str, Any] = {}
 
 SHAPE_DIGITS = 12
-LOGGED_PLACES_MAX = 100
-"""For each function. A recursive type has any number of places."""
 
-_is_wrong_type = re.compile(r"Expected `[^`]+`, got `").match
+WITH_TAGS = ":tagged"
+"""The suffix of an argument that has type tags."""
+FUNCTIONS_OF = ":from"
+"""The suffix of the functions whose outputs an argument takes, if only their own annotations can decode those."""
+TEXTS_OF = ":results"
+"""The suffix of the outputs as they were stored, if they must be decoded one by one. A worker adds them."""
+
+_is_wrong_type = re.compile(r"Expected `[^`]+`, got `|[^:]+ has the type ").match
 _UNRESOLVED = "an annotation is needed at run time, but {}. Define or import it at module level, without TYPE_CHECKING"
 
 
@@ -51,26 +64,34 @@ class Body(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
         """``texts``: the result of each parent."""
         arguments = dict(self.arguments)
         for name, one in self.results.items():
-            arguments[name] = msgspec.Raw(
-                texts[one] if isinstance(one, str) else f"[{','.join(texts[task] for task in one)}]"
-            )
+            found = [texts[task] for task in ([one] if isinstance(one, str) else one)]
+            if name + FUNCTIONS_OF in arguments or any(text.startswith(TAGGED.decode()) for text in found):
+                arguments[name + TEXTS_OF] = msgspec.Raw(json_text(found[0] if isinstance(one, str) else found))
+            else:
+                arguments[name] = msgspec.Raw(found[0] if isinstance(one, str) else f"[{','.join(found)}]")
         return Body(arguments)
 
 
 class Signature:
-    def __init__(self, name: str, function: Callable[..., object]) -> None:
+    def __init__(self, name: str, function: Callable[..., object], removed: Collection[str] = ()) -> None:
         self._name = name
         self._function = function
         self._types: dict[str, Any] | None = None
         self._codecs: dict[str, Codec] = {}
-        self._logged_places: set[str] = set()
-        self._signature = inspect.signature(function)
+        self._removed = frozenset([removed] if isinstance(removed, str) else removed)
+        self._signature = inspect.signature(function, **_UNEVALUATED)
         self._names = frozenset(self._signature.parameters)
         self._required = frozenset(name for name, one in self._signature.parameters.items() if one.default is one.empty)
         for one in self._signature.parameters.values():
             if one.kind not in (one.POSITIONAL_OR_KEYWORD, one.KEYWORD_ONLY):
                 raise TypeError(
                     f"{name}(): a task's arguments are stored by name, so it cannot have *args, **kwargs or /"
+                )
+        for path in self._removed:
+            if path in self._names or ("." in path and path.partition(".")[0] not in {*self._names, "return"}):
+                raise ValueError(
+                    f"{name}(): removed= takes former parameters, and former fields of a present parameter or of "
+                    f"the result, such as 'order.note' or 'return.note'. {path!r} is neither"
                 )
 
     def types(self) -> dict[str, Any]:
@@ -99,70 +120,107 @@ class Signature:
             return Any
 
     def body(self, args: Sequence[object], kwargs: Mapping[str, object], queue: str = "", group: str = "") -> Body:
-        """``queue``, ``group``: of the new task. Raises TypeError, and warns with ConversionWarning."""
+        """``queue``, ``group``: of the new task. Raises TypeError."""
         try:
             given = self._signature.bind(*args, **kwargs).arguments
         except TypeError as error:
             raise TypeError(f"{self._name}(): {error}") from None
-        body, converted = Body(), []
+        body = Body()
         if given:
             self.types()
         for name, value in given.items():
             try:
                 if isinstance(value, Output):
                     body.results[name] = task_of(value, queue, group)
-                    conversion = conversion_between(type_of(value), self.types().get(name, Any))
                 elif isinstance(value, (list, tuple)) and value and all(isinstance(one, Output) for one in value):
                     body.results[name] = [task_of(one, queue, group) for one in value]
-                    conversion = _conversion_of_outputs(value, self.types().get(name, Any))
                 else:
-                    data, conversion = self._codec(name).encode(value)
-                    body.arguments[name] = msgspec.Raw(data)
+                    data, has_tags = self._codec(name).encode(value)
+                    body.arguments[name + WITH_TAGS if has_tags else name] = msgspec.Raw(data.removeprefix(TAGGED))
+                if name in body.results and (functions := self._functions_needed(name, value)):
+                    body.arguments[name + FUNCTIONS_OF] = msgspec.Raw(json_text(tagged(functions)))
             except BAD_VALUE as error:
-                raise TypeError(f"{self._name}(): argument {name}: {error}") from None
-            if conversion:
-                converted.append(f"{self._name}(): argument {name}{conversion.place} {conversion.text}")
-        for text in converted:
-            _warn_caller(text)
+                raise ArgumentError(f"{self._name}(): argument {name}: {error}") from None
         return body
 
-    def arguments(self, text: str, *, ignore_unknown_fields: bool = False) -> dict[str, Any]:
-        """Raises Mismatch, and a plain Fail if the text is no function call."""
+    def _functions_needed(self, name: str, outputs: Any) -> object:
+        """The names of the outputs' functions, in the same shape. None if the parameter's annotation will do."""
+        functions: object
+        if isinstance(outputs, Output):
+            made, functions = [type_of(outputs)], function_of(outputs)
+        elif isinstance(outputs, tuple):
+            made, functions = [GenericAlias(tuple, tuple(map(type_of, outputs)))], tuple(map(function_of, outputs))
+        else:
+            made, functions = [GenericAlias(list, (type_of(one),)) for one in outputs], list(map(function_of, outputs))
+        taken = self.types().get(name, Any)
+        for one in made:
+            if conversion := conversion_between(one, taken, tags=True):
+                raise TypeError(f"{name}{conversion.place} {conversion.text}")
+        return functions if any(conversion_between(one, taken, tags=False) for one in made) else None
+
+    def arguments(self, text: str, others: Mapping[str, Signature] | None = None) -> dict[str, Any]:
+        """``others``: the queue's functions. Raises Mismatch, and a plain Fail if the text is no function call."""
         found, name = {}, ""
-        given = read_body(text).arguments
+        stored = read_body(text).arguments
+        given = stored.keys() if self._names.issuperset(stored) else set(map(_parameter_of, stored)) - self._removed
         try:
             if not (self._names.issuperset(given) and self._required.issubset(given)):
-                self._signature.bind(**given)  # says what is wrong, but is too slow for every task
-            for name, data in given.items():
-                found[name] = self._codec(name).decode(data)
-            for name, data in () if ignore_unknown_fields else given.items():
-                if (field := unknown_field(data, found[name])) is not None:
-                    problem = f"this worker's type lacks the field {excerpt(repr(field))}"
-                    raise Mismatch(f"{self._name}(): argument {name}: {problem}", only_unknown_fields=True)
+                self._signature.bind(**dict.fromkeys(given))  # says what is wrong, but is too slow for every task
+            for name in given:
+                if name + TEXTS_OF in stored:
+                    found[name] = self._outputs(name, stored, others or {})
+                elif name + WITH_TAGS in stored:
+                    found[name] = self._whole(name, self._codec(name), TAGGED + bytes(stored[name + WITH_TAGS]))
+                else:
+                    found[name] = self._whole(name, self._codec(name), bytes(stored.get(name, b"")))
         except BAD_VALUE as error:
             raise Mismatch(
                 f"{self._name}(): {name and f'argument {name}: '}{error}", is_of_type=bool(_is_wrong_type(str(error)))
             ) from None
         return found
 
+    def _whole(self, name: str, codec: Codec, data: bytes) -> Any:
+        value = codec.decode(data)
+        if (field := unknown_field(data, value, name, self._removed)) is not None:
+            path = excerpt(repr(field))
+            raise ValueError(f"this code lacks the field {path}. If it is obsolete, declare task(removed=[{path}])")
+        return value
+
+    def _outputs(self, name: str, stored: Mapping[str, msgspec.Raw], others: Mapping[str, Signature]) -> Any:
+        """Decodes each result by itself, and then passes the whole as ``submit`` would."""
+        texts, codec = msgspec.json.decode(stored[name + TEXTS_OF], type=str | list[str]), self._codec(name)
+        if name + FUNCTIONS_OF in stored:
+            functions = untagged(msgspec.json.decode(stored[name + FUNCTIONS_OF]))
+            kind, names = type(functions), [functions] if isinstance(functions, str) else functions
+            if not names or not others.keys() >= set(names):
+                raise ValueError(f"this worker lacks a function among {excerpt(repr(names))}")
+            codecs = [others[one]._codec("return") for one in names]
+        elif isinstance(texts, str):
+            codecs = [codec]
+        else:
+            choices = (one for one in choices_of(self.types().get(name, Any)) if one[0] in (list, tuple))
+            kind, items = next(choices, (list, ()))
+            codecs = [Codec(name, one) for one in items or [Any]]
+        if isinstance(texts, str):
+            value = self._whole(name, codecs[0], texts.encode())
+        else:
+            value = kind(self._whole(name, one, text.encode()) for text, one in zip(texts, cycle(codecs)))
+        codec.encode(value)
+        return value
+
     def result_text(self, value: object) -> str:
-        """Raises Unstorable. A conversion is logged: a warning could be made an error, and fail a task that has run."""
+        """Raises Unstorable."""
         try:
-            data, conversion = self._codec("return").encode(value)
-            text = json_text(msgspec.Raw(data))
+            return json_text(msgspec.Raw(self._codec("return").encode(value)[0]))
         except BAD_VALUE as error:
             raise unstorable(error) from None
-        if conversion and conversion.place not in self._logged_places and len(self._logged_places) < LOGGED_PLACES_MAX:
-            self._logged_places.add(conversion.place)
-            log.warning("%s(): result%s %s", self._name, *conversion)
-        return text
 
     def result(self, text: str) -> Any:
-        """Raises TypeError."""
+        """Raises ResultUnavailable."""
         try:
-            return self._codec("return").decode(text or "null")
+            return self._whole("return", self._codec("return"), text.encode() or b"null")
         except BAD_VALUE as error:
-            raise TypeError(f"{self._name}() does not return what this task has stored: {error}") from None
+            raise _OtherResult(f"{self._name}() does not return what this task has stored: {error}") from None
 
     def _codec(self, name: str) -> Codec:
         if name not in self._codecs:
@@ -170,19 +228,13 @@ class Signature:
         return self._codecs[name]
 
 
-def _conversion_of_outputs(outputs: Sequence[Output], annotation: Any) -> Conversion | None:
-    if isinstance(outputs, tuple):
-        return conversion_between(GenericAlias(tuple, tuple(map(type_of, outputs))), annotation)
-    each = (conversion_between(GenericAlias(list, type_of(one)), annotation) for one in outputs)
-    return next(filter(None, each), None)
+class _OtherResult(ResultUnavailable, TypeError):
+    """Other code has stored the result, which does not fit the reader's annotation."""
 
 
-def _warn_caller(text: str) -> None:
-    """Points at the first line outside this package."""
-    level, frame = 1, sys._getframe()
-    while frame.f_back and frame.f_globals.get("__package__") == __package__:
-        level, frame = level + 1, frame.f_back
-    warnings.warn(text, ConversionWarning, stacklevel=level)
+def _parameter_of(key: str) -> str:
+    name, colon, suffix = key.partition(":")
+    return name if colon + suffix in (WITH_TAGS, FUNCTIONS_OF, TEXTS_OF) else key
 
 
 def json_text(value: object) -> str:

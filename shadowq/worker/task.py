@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -11,6 +12,8 @@ from typing import Any, Self
 import msgspec
 
 from shadowq.client.backoff import Backoff as Backoff  # noqa: PLC0414 - its released import path
+from shadowq.protocol.errors import ShadowQError
+from shadowq.text.quoting import excerpt
 from shadowq.v1 import RETRY_S_MAX, TEXT_BYTES_MAX
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.v1.texts import NOT_TEXT
@@ -18,7 +21,20 @@ from shadowq.v1.texts import NOT_TEXT
 
 def text_of(value: object) -> str:
     """A string as it is; anything else as JSON, also dataclasses and dates. Raises TypeError."""
-    return value if isinstance(value, str) else json.dumps(value, separators=(",", ":"), default=msgspec.to_builtins)
+    if isinstance(value, str):
+        return value
+    text = json.dumps(value, separators=(",", ":"), default=msgspec.to_builtins)
+    _check_keys(text)
+    return text
+
+
+def _refuse_twins(pairs: list[tuple[str, object]]) -> None:
+    if len(dict(pairs)) < len(pairs):
+        key = Counter(key for key, _ in pairs).most_common(1)[0][0]
+        raise TypeError(f"two keys of a dict would both become {excerpt(repr(key))} in JSON. Use distinct strings")
+
+
+_check_keys = json.JSONDecoder(object_pairs_hook=_refuse_twins).decode
 
 
 def short_text_of(value: object, bytes_max: int = TEXT_BYTES_MAX) -> str:
@@ -102,6 +118,10 @@ def _seconds(delay: timedelta | float) -> float:
 
 class Fail(Exception):
     """Raise it to fail the task without a retry. It goes to the dead-letter queue; without one, it is dropped."""
+
+
+class ResultUnavailable(ShadowQError):
+    """The task has succeeded, but what it returned cannot be read unchanged. Do not submit it again."""
 
 
 class Unstorable(Fail):

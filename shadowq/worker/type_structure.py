@@ -7,6 +7,7 @@ import enum
 import types
 from collections import abc
 from collections.abc import Iterable
+from functools import lru_cache
 from typing import (
     Annotated,
     Any,
@@ -21,7 +22,7 @@ from typing import (
     get_type_hints,
 )
 
-from shadowq.worker.records import field_names, is_model
+from shadowq.worker.records import CLASSES_CACHED_MAX, field_names, is_model
 
 _DECODED_AS: dict[object, object] = {
     **dict.fromkeys([abc.Collection, abc.Sequence, abc.MutableSequence], list),
@@ -33,16 +34,21 @@ _DECODED_AS: dict[object, object] = {
 }
 
 
+def unwrapped(annotation: Any) -> Any:
+    """Without Annotated, NewType and the like."""
+    origin = get_origin(annotation)
+    if origin in (Annotated, Final, Required, NotRequired) or str(origin).endswith(".ReadOnly"):
+        return unwrapped(get_args(annotation)[0])
+    if isinstance(annotation, TypeVar):
+        return unwrapped(annotation.__bound__ or Any)
+    return unwrapped(annotation.__supertype__) if hasattr(annotation, "__supertype__") else annotation
+
+
 def split(annotation: Any) -> tuple[Any, tuple[Any, ...]]:
     """The class that it decodes as, or Any, Union, Literal or a type alias; and its arguments."""
-    origin, arguments = get_origin(annotation) or annotation, get_args(annotation)
-    if origin in (Annotated, Final, Required, NotRequired) and arguments:
-        return split(arguments[0])
-    if isinstance(origin, TypeVar):
-        return split(origin.__bound__ or Any)
-    if hasattr(origin, "__supertype__"):
-        return split(origin.__supertype__)
-    return _DECODED_AS.get(origin, origin) if isinstance(origin, abc.Hashable) else Any, arguments
+    annotation = unwrapped(annotation)
+    origin = get_origin(annotation) or annotation
+    return _DECODED_AS.get(origin, origin) if isinstance(origin, abc.Hashable) else Any, get_args(annotation)
 
 
 def is_alias(kind: object) -> bool:
@@ -67,6 +73,22 @@ def members_of(kind: Any) -> dict[str, Any]:
     return _fields_of(kind)
 
 
+_cached_members = lru_cache(CLASSES_CACHED_MAX)(members_of)
+
+
+def members_in(annotation: Any) -> dict[str, Any]:
+    """Those of its class or alias, with its arguments in the place of type variables."""
+    kind, arguments = split(annotation)
+    given = dict(zip(getattr(kind, "__parameters__", ()), arguments, strict=False))
+
+    def filled(hint: Any) -> Any:
+        if get_origin(hint) and (variables := getattr(hint, "__parameters__", ())):
+            return hint[tuple(given.get(one, one) for one in variables)]
+        return given.get(hint, hint) if isinstance(hint, TypeVar) else hint
+
+    return {name: filled(hint) for name, hint in _cached_members(kind).items()} if given else _cached_members(kind)
+
+
 def _fields_of(kind: Any) -> dict[str, Any]:
     if is_model(kind):
         # Until its first use, a model has not resolved the classes that come later in its module.
@@ -75,7 +97,7 @@ def _fields_of(kind: Any) -> dict[str, Any]:
     names = kind.__annotations__ if is_typed_dict(kind) else field_names(kind) or getattr(kind, "_fields", ())
     hints = {}
     with contextlib.suppress(NameError, AttributeError, SyntaxError, TypeError):  # decoding reports these
-        hints = get_type_hints(kind) if names else {}
+        hints = get_type_hints(kind, include_extras=True) if names else {}
     keys = getattr(kind, "__struct_encode_fields__", names)
     fields = {key: hints.get(name, Any) for key, name in zip(keys, names, strict=True)}
     if (config := getattr(kind, "__struct_config__", None)) and config.tag is not None:

@@ -161,7 +161,7 @@ async def with_value(to: Address, by: Literal["post", "drone"] = "post") -> str:
     return by
 
 
-def release(function: Any) -> tuple[Worker, Any]:
+def release(function: Any, *removed: str) -> tuple[Worker, Any]:
     """Its hook and its middleware replace every error, which must not hide that a call was not understood."""
     worker = Worker()
 
@@ -181,7 +181,7 @@ def release(function: Any) -> tuple[Worker, Any]:
         except Exception:
             raise Retry(30) from None
 
-    return worker, worker.queue("mails").task("mail", attempts=1)(function)
+    return worker, worker.queue("mails").task("mail", attempts=1, removed=removed)(function)
 
 
 @pytest.mark.parametrize(
@@ -207,17 +207,26 @@ async def test_an_old_worker_leaves_what_it_does_not_understand(
 
 
 @pytest.mark.parametrize("is_deployed", [True, False])
-async def test_a_new_parameter_waits_an_hour_for_its_worker(shadowq: ShadowQ, is_deployed: bool) -> None:
-    (older, _), (newer, mail) = release(before), release(with_parameter)
-    job = mail.submit(Address("a"), language="de")
+@pytest.mark.parametrize(
+    ("function", "arguments", "result", "text"),
+    [
+        (with_parameter, {"to": Address("a"), "language": "de"}, "de", "unexpected keyword argument 'language'"),
+        (with_field, {"to": AddressWithFloor("a", 3)}, "3", "lacks the field 'to.floor'"),
+    ],
+)
+async def test_a_new_parameter_or_field_waits_an_hour_for_its_worker(
+    shadowq: ShadowQ, is_deployed: bool, *, function: Any, arguments: dict[str, Any], result: str, text: str
+) -> None:
+    (older, _), (newer, mail) = release(before), release(function)
+    job = mail.submit(**arguments)
     for _ in range(2):
         assert await older.drain() == []
         shadowq.advance(3000)
     await (newer if is_deployed else older).drain()
     if is_deployed:
-        assert job.result() == "de"
+        assert job.result() == result
     else:
-        with pytest.raises(TaskFailed, match="unexpected keyword argument 'language'"):
+        with pytest.raises(TaskFailed, match=text):
             job.result()
 
 
@@ -236,13 +245,12 @@ async def test_a_call_that_only_a_newer_validator_accepts_is_left_to_it(shadowq:
     assert job.result() == 50
 
 
-async def test_the_newest_worker_runs_a_call_with_a_removed_field(caplog: pytest.LogCaptureFixture) -> None:
-    (older, mail), (newer, _) = release(with_field), release(before)
+async def test_the_newest_worker_runs_a_call_with_a_field_that_it_declares_as_removed() -> None:
+    (older, mail), (newer, _) = release(with_field), release(before, "to.floor")
     await older.drain()
     job = mail.submit(AddressWithFloor("a", 3))
     assert await newer.drain() == []
     assert job.result() == "Address(street='a')"
-    assert "lacks the field 'floor'. No newer worker" in caplog.text
 
 
 async def test_shutdowns_use_up_no_attempts(client: Client) -> None:

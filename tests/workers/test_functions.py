@@ -17,7 +17,7 @@ from typing import Any
 import boto3
 import pytest
 
-from shadowq import Backoff, BlockingClient, Client, ClientError, ConversionWarning, TaskFailed, Worker, current_task
+from shadowq import Backoff, BlockingClient, Client, ClientError, TaskFailed, Worker, current_task
 from shadowq.worker.queue_declarations import Record
 from shadowq_dev.testing import ShadowQ
 from shadowq_tools.local_cluster.ports import free_ports
@@ -84,10 +84,9 @@ def test_no_part_of_a_value_is_dropped() -> None:
     @Worker().queue("q").task()
     def pack(orders: dict[int, list[Order]], weight: float | None = None, extra: Any = None) -> None: ...
 
-    with pytest.warns(ConversionWarning, match="argument extra"):
-        job = pack.submit({1: [ORDER]}, 1, {2: Gift(**vars(ORDER), card="")})
+    job = pack.submit({1: [ORDER]}, 1, {2: ORDER.price})
     for arguments, text in [
-        (({1: [ORDER, Gift(**vars(ORDER), card="")]},), "orders: the field 'card' would be lost"),
+        (({1: [ORDER, Gift(**vars(ORDER), card="")]},), "orders: the field 'orders.1.card' would be lost"),
         (({}, float("inf")), "weight: JSON has no number inf"),
         (({}, None, {1: {float("nan")}}), "extra: JSON has no number nan"),
         (({}, None, [job]), "extra: .* use job.output"),

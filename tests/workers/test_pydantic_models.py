@@ -13,7 +13,7 @@ import pydantic
 import pytest
 from pydantic import AliasPath, BaseModel, ConfigDict, Field, HttpUrl, RootModel, SecretBytes, SecretStr
 
-from shadowq import ConversionWarning, Fail, Worker
+from shadowq import Fail, Worker
 from shadowq.worker.handler import Mismatch
 from shadowq.worker.serialization import json_text
 from tests.workers.test_values import BERLIN, NONE, call, changed, delivered, echo_of, looks, signature_of
@@ -66,6 +66,16 @@ class Open(BaseModel):
     url: HttpUrl
     path: Path = Path("a")
     data: pydantic.Json[list[int]]
+
+
+class Charge(BaseModel):
+    id: int = Field(alias="pk")
+    provider_id: str = Field(alias="id")
+
+
+class Swapped(BaseModel):
+    a: Card = Field(alias="b")
+    b: Twin = Field(alias="a")
 
 
 class Doubled(BaseModel):
@@ -121,6 +131,11 @@ ORDER = Order(number=7, at=datetime(2030, 1, 1, tzinfo=UTC), extra={"a": [1.5]})
         (SecretStr, SecretStr("hunter2")),
         (Open, Open(url="https://example.com/a", path="b", data="[1]", more={"a": 1})),
         (Key, Key(SecretStr("hunter2"), ORDER)),
+        (Order, Order(number=7, at=datetime(2030, 1, 1, tzinfo=BERLIN))),
+        (Order, Order(number=7, extra={1: (Decimal(1),)})),
+        (tuple[Login, Key, Any], (login(), Key(SecretStr("hunter2"), ORDER), Decimal(1))),
+        (Charge, Charge(pk=7, id="ch_1")),
+        (list[Swapped], [Swapped(a=Twin(number=1), b=Card())]),
     ],
 )
 def test_a_model_arrives_whole(annotation, value):
@@ -129,25 +144,18 @@ def test_a_model_arrives_whole(annotation, value):
     assert looks(arrived) == looks(value)
 
 
-def test_a_model_with_a_regional_time_zone_arrives_with_a_warning():
-    order = Order(number=7, at=datetime(2030, 1, 1, tzinfo=BERLIN))
-    with pytest.warns(ConversionWarning, match=".at arrives without its time zone"):
-        assert delivered(Order, order) == order
-
-
 @pytest.mark.parametrize(
     ("annotation", "value", "text"),
     [
-        (NONE, ORDER, "has the type Order, but arrives as dict"),
-        (str, SecretStr("hunter2"), "has the type SecretStr, but arrives as str"),
-        (Order, {"number": 7}, "has the type dict, but arrives as Order"),
-        (Order, RushOrder(number=7), "has the type RushOrder, but arrives as Order"),
-        (Order | Twin, Twin(number=7), "has the type Twin, but arrives as Order"),
-        (Order, Order(number=7, extra=Decimal(1)), ".extra has the type Decimal, but arrives as str"),
-        (Order, Order(number=7, extra=float("inf")), ".extra has the type float, but arrives as NoneType"),
-        (Order, noted(), "._note arrives with another value"),
+        (NONE, ORDER, "has the type Order, but would arrive as dict"),
+        (str, SecretStr("hunter2"), "has the type SecretStr, but would arrive as str"),
+        (Order, {"number": 7}, "has the type dict, but would arrive as Order"),
+        (Order, RushOrder(number=7), "has the type RushOrder, but would arrive as Order"),
+        (Order | Twin, Twin(number=7), "has the type Twin, but would arrive as Order"),
+        (Order, Order(number=7, extra=float("inf")), "JSON has no number inf"),
+        (Order, noted(), "._note would arrive with another value"),
         (Order, changed(Order(number=1), number="hunter2"), "valid integer.* at `..number`"),
-        (Doubled, Doubled(cents=1), ".cents arrives with another value"),
+        (Doubled, Doubled(cents=1), ".cents would arrive with another value"),
     ],
 )
 def test_a_model_that_would_change_is_refused(annotation, value, text):
@@ -163,6 +171,7 @@ def test_a_call_from_another_language_is_validated_and_may_use_aliases():
     assert signature.arguments(call(stored))["value"].password.get_secret_value() == "hunter2"
     with pytest.raises(Mismatch, match=r"argument value: .* at `..cost`"):
         signature.arguments(call(stored | {"cost": "much"}))
+    assert signature_of(Charge).arguments(call({"pk": 7, "id": "ch_1"})) == {"value": Charge(pk=7, id="ch_1")}
 
 
 @pytest.mark.usefixtures("shadowq")

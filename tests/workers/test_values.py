@@ -9,13 +9,13 @@ import pickle
 import subprocess
 import sys
 import warnings
-from collections import OrderedDict, defaultdict
-from collections.abc import Sequence
+from collections import Counter, OrderedDict, defaultdict
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import UTC, date, datetime, time, timedelta
+from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
 from functools import cached_property
-from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, TypedDict, TypeVar
+from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -26,7 +26,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from shadowq import BlockingClient, ConversionWarning, Fail, Worker
+from shadowq import BlockingClient, ConversionWarning, Fail, ResultUnavailable, TaskFailed, Worker
 from shadowq.worker.handler import Mismatch
 from shadowq.worker.serialization import Signature, json_text
 
@@ -68,6 +68,11 @@ class Box(Generic[T]):
 
 class Row(TypedDict):
     price: Decimal
+
+
+class Noted(TypedDict):
+    extra: Any
+    count: "NotRequired[int]"
 
 
 class Cat(msgspec.Struct, tag=True, rename="camel", omit_defaults=True, frozen=True):
@@ -118,6 +123,20 @@ class Item(pydantic.BaseModel):
     extra: Any = None
 
 
+@dataclass(frozen=True)
+class Basket:
+    names: Annotated[Sequence[str], msgspec.Meta(max_length=2)] = ()
+    price: Decimal | str = ""
+
+
+class Shifting(tzinfo):
+    def utcoffset(self, moment):
+        return moment and timedelta(hours=moment.month % 2)
+
+    def dst(self, moment):
+        return None
+
+
 def echo_of(annotation, result=NONE):
     def echo(value):
         return value
@@ -126,8 +145,8 @@ def echo_of(annotation, result=NONE):
     return echo
 
 
-def signature_of(annotation, result=NONE):
-    return Signature("echo", echo_of(annotation, result))
+def signature_of(annotation, result=NONE, removed=()):
+    return Signature("echo", echo_of(annotation, result), removed)
 
 
 def delivered(annotation, value):
@@ -214,18 +233,44 @@ CALLS = cases().flatmap(lambda case: st.tuples(st.sampled_from([case[0]] * 4 + [
 
 @settings(max_examples=500, deadline=None, derandomize=True)
 @given(CALLS)
-def test_there_is_a_warning_exactly_if_a_value_changes(case):
+def test_a_value_arrives_as_it_is_or_is_refused(case):
     annotation, value = case
-    signature = signature_of(annotation)
-    with warnings.catch_warnings(record=True, action="always") as caught:
-        try:
-            text = json_text(signature.body((value,), {}))
-        except TypeError:
-            with pytest.raises(Fail, match="cannot be stored"):
-                signature_of(NONE, annotation).result_text(value)
-            return
-    is_same = looks(signature.arguments(text)["value"]) == looks(value)
-    assert [one.category for one in caught] == ([] if is_same else [ConversionWarning])
+    returning = signature_of(NONE, annotation)
+    try:
+        arrived = delivered(annotation, value)
+    except TypeError:
+        with pytest.raises(Fail, match="cannot be stored"):
+            returning.result_text(value)
+    else:
+        assert looks(arrived) == looks(returning.result(returning.result_text(value))) == looks(value)
+
+
+HASHABLE = st.recursive(
+    st.one_of(
+        st.none(),
+        st.floats(allow_nan=False, allow_infinity=False),
+        st.decimals(allow_nan=False),
+        st.sampled_from(["$Decimal", "$dict", "$", "shadowq.tagged: 1"]),
+        *(LEAVES[kind] for kind in (str, int, bool, bytes, date, datetime, time, timedelta, UUID)),
+    ),
+    lambda inner: st.lists(inner, max_size=2).map(tuple) | st.frozensets(inner, max_size=2),
+    max_leaves=3,
+)
+ORDINARY = st.recursive(
+    HASHABLE,
+    lambda inner: (
+        st.lists(inner, max_size=2) | st.dictionaries(HASHABLE, inner, max_size=2) | st.sets(HASHABLE, max_size=2)
+    ),
+    max_leaves=4,
+)
+
+
+@settings(max_examples=150, deadline=None, derandomize=True)
+@given(ORDINARY)
+def test_ordinary_values_are_never_refused(value):
+    for annotation in (NONE, object, type(value), type(value) | Decimal | str):
+        assert looks(delivered(annotation, value)) == looks(value)
+    assert looks(delivered(Box, Box(value))) == looks(Box(value))
 
 
 @pytest.mark.usefixtures("shadowq")
@@ -238,7 +283,7 @@ def test_a_submitted_call_is_like_a_direct_one_or_submit_objects(calls, name):
         function = queue.task(name=f"echo{number}")(echo_of(annotation, annotation))
         try:
             jobs.append((function.submit(value), function(value)))
-        except (TypeError, ConversionWarning):
+        except TypeError:
             continue
     assert BlockingClient().counts(name.hex) == (len(jobs), 0, 0)
     assert asyncio.run(app.drain()) == []
@@ -268,67 +313,114 @@ def read_title(tree):
     ],
     ids=lambda one: type(one).__name__,
 )
-def test_what_arrives_as_it_is_causes_no_warning(annotation, value):
+def test_what_plain_json_brings_back_is_stored_so(annotation, value):
     assert delivered(annotation, value) == value
+    assert list(signature_of(annotation).body((value,), {}).arguments) == ["value"]
 
 
 @pytest.mark.parametrize(
-    ("annotation", "value", "stored", "text"),
+    ("annotation", "value"),
     [
-        (NONE, Decimal("19.99"), "19.99", "value has the type Decimal, but arrives as str"),
-        (object, (1,), [1], "value has the type tuple, but arrives as list"),
-        (Any, {1: 2}, {"1": 2}, r"value\[a key\] has the type int, but arrives as str"),
-        (NONE, [Level.LOW], [1], r"value\[...\] has the type Level, but arrives as int"),
-        (dict, defaultdict(int), {}, "defaultdict, but arrives as dict"),
-        (list[Line], [Line(Decimal(1), DAY)], [{"price": "1", "extra": str(DAY)}], r"value\[...\].extra has .* date"),
-        (Line, GiftLine(Decimal(1)), {"price": "1", "extra": None}, "GiftLine, but arrives as Line"),
-        (Line, {"price": "1"}, {"price": "1"}, "dict, but arrives as Line"),
-        (Decimal, 0.1, 0.1, "float, but arrives as Decimal"),
-        (bytes, bytearray(b"a"), "YQ==", "bytearray, but arrives as bytes"),
-        (float, 2**53 + 1, 2**53 + 1, "int, but arrives as float"),
-        (int | str, Color.RED, "red", "Color, but arrives as str"),
-        (set[str], {DAY}, [str(DAY)], "date, but arrives as str"),
-        (datetime, datetime(2030, 1, 1, tzinfo=BERLIN), "2030-01-01T00:00:00+01:00", "without its time zone's rules"),
-        (time, time(1, fold=1), "01:00:00", "or its fold"),
-        (Taxed, Taxed(1), {"cents": 2, "note": ""}, "value.cents arrives with another value"),
-        (Account, Account("a", 5), {"name": "a"}, "value._balance arrives with another value"),
-        (Box[int], changed(Box(1), label="x"), {"content": 1}, "value.label arrives with another value"),
+        (NONE, [Decimal("2.50"), {"$Decimal": "1"}, {"$tuple": [()]}]),
+        (dict, defaultdict(list, a=[1])),
+        (Mapping[str, int], Counter(a=2)),
+        (dict[tuple[int, date], Color], {(1, DAY): Color.RED}),
+        (dict[Point, Any], {Point(1, 2): b"a"}),
+        (Sequence[Line], (Line(Decimal(1), DAY),)),
+        (frozenset[Line], frozenset([Line(Decimal(1), DAY)])),
+        (tuple[Cat | Dog, Pair, Row, Any], (Dog(1), Pair(2), {"price": Decimal(3)}, DAY)),
+        (Box[list[Line]], Box([Line(Decimal(1), DAY)])),
+        (Basket, Basket(("a",), Decimal(1))),
+        (Line | Box, Box(1)),
+        (list[Noted], [{"extra": DAY}, {"extra": 1, "count": 2}]),
+        (date | datetime | None, DAY),
+        (bytes | bytearray, bytearray(b"a")),
+        (Account, Account("a", 5)),
+        (datetime, datetime(2030, 10, 27, 2, 30, tzinfo=BERLIN, fold=1)),
+        (NONE, datetime(2030, 1, 1, tzinfo=timezone(timedelta(seconds=61)))),
+        (time, time(1, fold=1, tzinfo=BERLIN)),
+    ],
+    ids=lambda one: type(one).__name__,
+)
+def test_other_values_have_tags_under_a_name_that_release_0_5_does_not_know(annotation, value):
+    assert looks(delivered(annotation, value)) == looks(value)
+    assert list(signature_of(annotation).body((value,), {}).arguments) == ["value:tagged"]
+    assert signature_of(NONE, annotation).result_text(value).startswith("shadowq.tagged: ")
+
+
+def test_the_tags_stay_as_they_were_released():
+    value = (Decimal("2.50"), {1: b"a"}, {DAY}, datetime(2030, 1, 1, tzinfo=BERLIN), timedelta(1))
+    assert signature_of(NONE).result_text(value) == (
+        'shadowq.tagged: {"$tuple":[{"$Decimal":"2.50"},{"$dict":[[1,{"$bytes":"YQ=="}]]},'
+        '{"$set":[{"$date":"2030-01-02"}]},{"$datetime":["2030-01-01T00:00:00+01:00","Europe/Berlin",0]},'
+        '{"$timedelta":"P1D"}]}'
+    )
+
+
+@pytest.mark.parametrize("value", [{"$Decimal": "1"}, {"value:tagged": 1}, "shadowq.tagged: 1"])
+def test_plain_json_is_not_searched_for_tags(value):
+    signature = signature_of(NONE)
+    assert signature.arguments(call(value)) == {"value": value}
+    assert delivered(NONE, value) == signature.result(signature.result_text(value)) == value
+
+
+@pytest.mark.parametrize(
+    "stored",
+    [
+        {"$fractions.Fraction": "1/2"},
+        {"$Decimal": "much"},
+        {"$set": [[]]},
+        {"$dict": 1},
+        {"$datetime": ["2030-01-01T00:00:00+01:00", "Europe/Nowhere", 0]},
+        {"$datetime": ["2030-01-01T00:00:00+01:00", "Europe", 0]},
+        {"$datetime": ["2030-01-01T00:00:00+05:00", "Europe/Berlin", 0]},
     ],
 )
-def test_a_conversion_is_kept_and_named(annotation, value, stored, text):
-    with pytest.warns(ConversionWarning, match=rf"^echo\(\): argument .*{text}"):
-        body = signature_of(annotation).body((value,), {})
-    assert json.loads(json_text(body)) == {"arguments": {"value": stored}}
+def test_a_bad_tag_is_a_mismatch(stored):
+    with pytest.raises(Mismatch, match="argument value"):
+        signature_of(NONE).arguments(json.dumps({"arguments": {"value:tagged": stored}}))
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "text"),
+    [
+        (NONE, [DAY, Level.LOW], r"value\[...\] has the type Level, but would arrive as int"),
+        (NONE, Line(Decimal(1)), "Line, but would arrive as dict"),
+        (NONE, Point(1, 2), "Point, but would arrive as tuple"),
+        (dict, defaultdict(lambda: 1), "the type defaultdict is unsupported. Convert it"),
+        (Line, GiftLine(Decimal(1)), "GiftLine, but would arrive as Line"),
+        (Line, {"price": "1"}, "dict, but would arrive as Line"),
+        (Row, {"price": Decimal(1), "note": ""}, "the field 'value.note' would be lost"),
+        (Decimal, 0.1, "float, but would arrive as Decimal"),
+        (list[int], (1,), "tuple, not list"),
+        (bytes, bytearray(b"a"), "bytearray, not bytes"),
+        (float, 2**53 + 1, "int, but would arrive as float"),
+        (int | str, Color.RED, "Color, but would arrive as str"),
+        (set[str], {DAY}, r"got `date` at value\[...\]"),
+        (datetime, datetime(2030, 1, 1, tzinfo=Shifting()), "without its time zone's rules"),
+        (Taxed, Taxed(1), "value.cents would arrive with another value"),
+        (Box[int], changed(Box(1), label="x"), "value.label would arrive with another value"),
+        (Box[int], Box("x"), "Expected `int`, got `str`"),
+        (Basket, Basket(("a", "b", "c")), "length <= 2"),
+        (tuple[int, int], (1,), "length 2"),
+        (Row, {}, "price"),
+        (Row, [], "Expected `object`, got `array`"),
+    ],
+)
+def test_what_would_change_is_refused(annotation, value, text):
+    with pytest.raises(TypeError, match=rf"^echo\(\): argument value: .*{text}"):
+        signature_of(annotation).body((value,), {})
 
 
 @pytest.mark.usefixtures("shadowq")
-async def test_a_warning_points_at_the_caller_and_has_no_values():
+def test_a_program_that_made_the_warning_an_error_still_catches_it():
     echo = Worker().queue("q").task()(echo_of(NONE))
-    with pytest.warns(ConversionWarning) as first:
-        echo.submit({"secret": Decimal(7)})
-    with pytest.warns(ConversionWarning) as second:
-        await echo.using(priority=1).asubmit({"a": 1, "b": Decimal(8)})
-    assert {(one.filename, str(one.message)) for one in [*first, *second]} == {
-        (
-            __file__,
-            "echo(): argument value[...] has the type Decimal, but arrives as str. "
-            "Make its annotation and its type agree, or convert it to str first",
-        )
-    }
-    with warnings.catch_warnings(action="error"), pytest.raises(ConversionWarning):
+    with warnings.catch_warnings(action="error", category=ConversionWarning):
         echo.submit(Decimal(1))
-    assert BlockingClient().counts("q") == (2, 0, 0)
-
-
-def test_a_converted_result_is_logged_once_for_each_place(caplog):
-    signature = signature_of(NONE)
-    with warnings.catch_warnings(action="error"):
-        texts = [signature.result_text(one) for one in (Decimal(1), Decimal(2), [DAY], "plain")]
-    assert texts == ['"1"', '"2"', f'["{DAY}"]', '"plain"']
-    assert [(one.name, one.getMessage().partition(", but")[0]) for one in caplog.records] == [
-        ("shadowq.worker", "echo(): result has the type Decimal"),
-        ("shadowq.worker", "echo(): result[...] has the type date"),
-    ]
+        with pytest.raises(ConversionWarning) as caught:
+            echo.submit({"secret": Color.RED})
+    assert "secret" not in str(caught.value)
+    assert BlockingClient().counts("q") == (1, 0, 0)
 
 
 def output_of(annotation):
@@ -338,17 +430,20 @@ def output_of(annotation):
 @pytest.mark.parametrize(
     ("made", "taken", "text"),
     [
-        (Decimal, NONE, "has the type Decimal, but arrives as plain JSON"),
-        (Decimal | None, str | None, "Decimal, but arrives as str or NoneType"),
-        (str, Decimal, "str, but arrives as Decimal"),
-        (list[date], list, r"value\[...\] has the type date"),
-        (dict[int, str], NONE, r"value\[a key\] has the type int"),
-        (Row, dict[str, Any], r"value\['price'\] has the type Decimal"),
-        (Box[Decimal], Box, "Decimal, but arrives as plain JSON"),
-        (GiftLine, Line, "GiftLine, but arrives as Line"),
-        (Item, NONE, "Item, but arrives as plain JSON"),
-        (NONE, Decimal, ""),
-        ("Unresolved", Decimal, ""),
+        (Decimal | None, str | None, "Decimal, but would arrive as str or NoneType"),
+        (str, Decimal, "str, but would arrive as Decimal"),
+        (GiftLine, Line, "GiftLine, but would arrive as Line"),
+        (Item, NONE, "Item, but would arrive as plain JSON"),
+        (Decimal, NONE, "from"),
+        (list[date], list, "from"),
+        (list, list[date], "from"),
+        (dict[int, str], NONE, "from"),
+        (Row, dict[str, Any], "from"),
+        (Box[Decimal], Box, "from"),
+        (NONE, Decimal, "from"),
+        ("Unresolved", Decimal, "from"),
+        (NONE, NONE, ""),
+        (NONE, list[int], ""),
         (None, NONE, ""),
         (int, float, ""),
         (Literal["a"], NONE, ""),
@@ -362,13 +457,40 @@ def output_of(annotation):
 )
 def test_an_output_is_checked_by_its_annotation(made, taken, text):
     lists = [] if taken is NONE else [(list[taken], [output_of(made)] * 2), (tuple[taken], (output_of(made),))]
-    with warnings.catch_warnings(record=True, action="always") as caught:
-        for annotation, value in [(taken, output_of(made)), *lists]:
-            assert signature_of(annotation).body((value,), {}, "q").parents == ["parent"]
-    assert len(caught) == (1 + len(lists) if text else 0)
-    if text:
-        with pytest.warns(ConversionWarning, match=text):
-            signature_of(taken).body((output_of(made),), {}, "q")
+    for annotation, value in [(taken, output_of(made)), *lists]:
+        if text in ("", "from"):
+            body = signature_of(annotation).body((value,), {}, "q")
+            assert (body.parents, list(body.arguments)) == (["parent"], ["value:from"] if text else [])
+        else:
+            with pytest.raises(TypeError, match=text):
+                signature_of(annotation).body((value,), {}, "q")
+
+
+@pytest.mark.usefixtures("shadowq")
+async def test_an_output_arrives_as_it_was_returned_or_its_task_fails():
+    app = Worker()
+    queue = app.queue("q")
+    plain = queue.task("plain")(echo_of(NONE))
+    price = queue.task("price")(echo_of(Decimal, Decimal))
+    numbers = queue.task("numbers")(echo_of(list[int]))
+    line = queue.task("line")(echo_of(Line, Line))
+    lines = queue.task("lines")(echo_of(list[Line] | None, list[Line]))
+    one, two = Line(Decimal(1)), Line(Decimal(2), DAY)
+    money, pair, text = price.submit(Decimal("2.50")).output, plain.submit((1, 2)).output, plain.submit("1").output
+    arriving = [
+        (plain.submit(money), Decimal("2.50")),
+        (plain.submit(pair), (1, 2)),
+        (plain.submit([pair, text]), [(1, 2), "1"]),
+        (plain.submit((money, text)), (Decimal("2.50"), "1")),
+        (price.submit(plain.submit(Decimal(3)).output), Decimal(3)),
+        (lines.submit([line.submit(one).output, line.submit(two).output]), [one, two]),
+    ]
+    failing = [price.submit(text), numbers.submit(pair)]
+    assert [type(error) for error in await app.drain()] == [Mismatch] * 2
+    assert [looks(job.result()) for job, _ in arriving] == [looks(value) for _, value in arriving]
+    for job in failing:
+        with pytest.raises(TaskFailed, match="argument value: value has the type"):
+            job.result()
 
 
 @pytest.mark.usefixtures("shadowq")
@@ -401,9 +523,8 @@ async def test_what_release_0_4_0_stored_still_runs():
     ],
 )
 def test_a_call_that_does_not_fit_is_a_mismatch(text, problem):
-    with pytest.raises(Mismatch, match=rf"^echo\(\): {problem}") as caught:
+    with pytest.raises(Mismatch, match=rf"^echo\(\): {problem}"):
         signature_of(Line).arguments(text)
-    assert caught.value.only_unknown_fields is False
 
 
 def test_a_body_that_is_no_call_is_no_mismatch():
@@ -413,24 +534,91 @@ def test_a_body_that_is_no_call_is_no_mismatch():
 
 
 @pytest.mark.parametrize(
-    ("annotation", "make"),
+    ("annotation", "path", "make"),
     [
-        (Line, lambda new: {"price": 1, "extra": {"any": 1}, **new}),
-        (dict[int, list[Row]], lambda new: {"1": [{"price": 1}, {**new, "price": 1}]}),
-        (Box[Account] | None, lambda new: {"content": {"name": "a", "_balance": 1, **new}}),
-        (frozenset[Cat | Dog], lambda new: [{"type": "Dog"}, {"type": "Cat", "firstName": "", **new}]),
-        (Pair, lambda new: ["Pair", 1, *new]),
-        (list[Item | int], lambda new: [1, {"Price": 1, **new}]),
-        (pydantic.RootModel[list[Item]], lambda new: [{"price": 1, **new}]),
+        (Line, "new", lambda new: {"price": 1, "extra": {"any": 1}, **new}),
+        (dict[int, list[Row]], "*.new", lambda new: {"1": [{"price": 1}, {**new, "price": 1}]}),
+        (Box[Account] | None, "content.new", lambda new: {"content": {"name": "a", "_balance": 1, **new}}),
+        (frozenset[Cat | Dog], "new", lambda new: [{"type": "Dog"}, {"type": "Cat", "firstName": "", **new}]),
+        (Pair, "2", lambda new: ["Pair", 1, *new]),
+        (list[Item | int], "new", lambda new: [1, {"Price": 1, **new}]),
+        (pydantic.RootModel[list[Item]], "new", lambda new: [{"price": 1, **new}]),
+        (pydantic.RootModel[list[pydantic.Json[Item]]], "0.new", lambda new: [json.dumps({"price": 1, **new})]),
     ],
 )
-def test_an_unknown_field_is_a_mismatch_unless_ignored(annotation, make):
-    signature, newer = signature_of(annotation), call(make({"new": None}))
-    assert signature.arguments(newer, ignore_unknown_fields=True) == signature.arguments(call(make({})))
-    with pytest.raises(Mismatch, match="argument value: this worker's type lacks the field") as caught:
-        signature.arguments(newer)
+def test_an_unknown_field_is_a_mismatch_unless_it_was_removed(annotation, path, make):
+    signature, older, newer = signature_of(annotation, annotation, ["value.other"]), make({}), make({"new": None})
+    with pytest.raises(Mismatch, match=r"argument value: this code lacks the field .* declare task.removed=") as caught:
+        signature.arguments(call(newer))
     copied = pickle.loads(pickle.dumps(caught.value))
-    assert (type(copied), str(copied), copied.only_unknown_fields) == (Mismatch, str(caught.value), True)
+    assert (type(copied), str(copied), copied.is_of_type) == (Mismatch, str(caught.value), False)
+    with pytest.raises(ResultUnavailable, match="lacks the field 'return"):
+        signature.result(json.dumps(newer))
+    tolerant = signature_of(annotation, annotation, [f"value.{path}", f"return.{path}"])
+    assert tolerant.arguments(call(newer)) == signature.arguments(call(older))
+    assert tolerant.result(json.dumps(newer)) == signature.result(json.dumps(older))
+
+
+RECORDS = [
+    lambda fields: dataclasses.make_dataclass("One", fields.items()),
+    lambda fields: attrs.make_class("One", {name: attrs.field(type=one) for name, one in fields.items()}),
+    lambda fields: msgspec.defstruct("One", fields.items()),
+    lambda fields: TypedDict("One", fields),
+    lambda fields: NamedTuple("One", fields.items()),
+    lambda fields: pydantic.create_model("One", **fields),
+]
+
+
+@pytest.mark.parametrize("content", [1, DAY], ids=["plain", "tagged"])
+@pytest.mark.parametrize("make", RECORDS)
+def test_no_kind_of_record_loses_a_new_field_at_any_depth(make, content):
+    old, new = make({"a": Any}), make({"a": Any, "b": int})
+    for outer in RECORDS[0], RECORDS[-1]:
+        if outer is RECORDS[-1] and (attrs.has(new) or issubclass(new, msgspec.Struct | dict)):
+            continue  # Pydantic does not take these as fields
+        before, after = (outer({"items": dict[int, tuple[one | None, ...]]}) for one in (old, new))
+        body = signature_of(after).body((after(items={1: (new(a=content, b=2),)}),), {})
+        with pytest.raises(Mismatch) as caught:
+            signature_of(before).arguments(json_text(body))
+        assert not caught.value.is_of_type
+
+
+def test_a_removed_parameter_is_dropped():
+    signature = signature_of(int, removed=["note"])
+    for key in ("note", "note:tagged"):
+        assert signature.arguments(json.dumps({"arguments": {"value": 1, key: 2}})) == {"value": 1}
+    with pytest.raises(TypeError, match="unexpected keyword argument 'note'"):
+        signature.body((1,), {"note": 2})
+    for path in ("value", "Line.note"):
+        with pytest.raises(ValueError, match="is neither"):
+            signature_of(int, removed=[path])
+
+
+LAZY = """
+@queue.task()
+def weigh(parcel: Later) -> Later:
+    return parcel
+
+@queue.task()
+def lose(parcel: Missing): ...
+
+@dataclass
+class Later:
+    next: Later | None
+    extra: object = None
+"""
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are lazy from Python 3.14")
+def test_a_lazy_annotation_may_name_a_later_class(monkeypatch):
+    module = type(sys)("lazy")
+    monkeypatch.setitem(sys.modules, "lazy", module)
+    vars(module).update(queue=Worker().queue("q"), dataclass=dataclass)
+    exec(LAZY, vars(module))
+    signature, parcel = module.weigh._signature, module.Later(module.Later(None, DAY))
+    assert signature.arguments(json_text(signature.body((parcel,), {}))) == {"parcel": parcel}
+    with pytest.raises(TypeError, match="an annotation is needed at run time, but name 'Missing'"):
+        module.lose.submit(1)
 
 
 def test_a_used_signature_can_be_copied():
