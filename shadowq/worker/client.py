@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterat
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from pathlib import Path
-from typing import Any, NamedTuple, Self, TypedDict, TypeVar, Unpack
+from typing import Any, NamedTuple, NoReturn, Self, TypedDict, TypeVar, Unpack
 
 import grpc
 
@@ -22,12 +22,12 @@ from shadowq.client.tracing import span
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 from shadowq.settings import variable
 from shadowq.text.quoting import excerpt
-from shadowq.v1 import MESSAGE_BYTES_MAX, SUBMIT_MAX
+from shadowq.v1 import MESSAGE_BYTES_MAX, NO_RESULT, SUBMIT_MAX
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.v1.order import order_problem
 from shadowq.v1.unique_keys import stored_key
 from shadowq.worker.channels import Channels, ClientError, Manager, client_error, is_throttled, pause_before_retry
-from shadowq.worker.task import text_of
+from shadowq.worker.task import ResultUnavailable, text_of
 from shadowq.worker.tokens import Key, key_from_environment
 
 LOCAL_MANAGERS = "127.0.0.1:9724,127.0.0.1:9725,127.0.0.1:9726"
@@ -106,7 +106,10 @@ class Failure(NamedTuple):
 
 @dataclass(frozen=True)
 class Status:
-    """``task``: as it was asked for. ``state``: as in docs/tasks.md, such as "waiting", "in-flight" or "done"."""
+    """``task``: as it was asked for. ``state``: as in docs/tasks.md, such as "waiting", "in-flight" or "done".
+
+    Reading ``result`` raises ResultUnavailable if it could not be stored. ``reason`` then says why.
+    """
 
     task: str
     id: str
@@ -120,6 +123,15 @@ class Status:
     @property
     def ended(self) -> bool:
         return self.state not in ("waiting", "delayed", "in-flight")
+
+
+def _refuse_result(status: Status) -> NoReturn:
+    raise ResultUnavailable(f"task {status.task}: {status.reason}")
+
+
+@dataclass(frozen=True)
+class _StatusWithoutResult(Status):
+    result: Any = field(default=property(_refuse_result, lambda *_: None), repr=False, compare=False)
 
 
 class Counts(NamedTuple):
@@ -360,4 +372,7 @@ def _next_part(tasks: list[pb.NewTask], first: int) -> list[pb.NewTask]:
 def _status(found: pb.TaskStatus) -> Status:
     state = pb.TaskStatus.State.Name(found.state).lower().replace("_", "-")
     failures = tuple(Failure(one.attempt, one.error, one.traceback) for one in found.failures)
+    if found.result.startswith(NO_RESULT):
+        reason = found.result.removeprefix(NO_RESULT)
+        return _StatusWithoutResult(found.task, found.id, state, reason, found.attempts, found.progress, "", failures)
     return Status(found.task, found.id, state, found.reason, found.attempts, found.progress, found.result, failures)

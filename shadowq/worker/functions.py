@@ -18,7 +18,7 @@ from typing import Any, Generic, ParamSpec, Protocol, TypeVar, Unpack, overload
 from shadowq.client.backoff import Backoff
 from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX
 from shadowq.text.quoting import excerpt
-from shadowq.v1 import DEPLOY_S_MAX, FUNCTION, FUNCTIONS, NO_RESULT
+from shadowq.v1 import DEPLOY_S_MAX, FUNCTION, FUNCTIONS
 from shadowq.v1.unique_keys import key_of_function
 from shadowq.worker.background_loop import Call
 from shadowq.worker.blocking import BlockingClient, run, run_async
@@ -27,7 +27,7 @@ from shadowq.worker.handler import DEFAULT_BACKOFF, Decoding, Handler, Mismatch,
 from shadowq.worker.jobs import Job
 from shadowq.worker.queue_declarations import SCHEDULE_PREFIX, Declaration, names_in
 from shadowq.worker.serialization import Signature, json_text, read_body
-from shadowq.worker.task import Fail, Task, Unstorable, text_of
+from shadowq.worker.task import Fail, ResultUnavailable, Task, Unstorable, text_of
 
 ATTEMPTS_DEFAULT = 5
 ATTEMPTS_MAX = 999
@@ -255,10 +255,11 @@ async def fetch_results(task: Task, client: Client) -> None:
     if not body.results:
         return
     async for parent in client.watch(task.queue, *body.parents, group=task.group):
-        if parent.result.startswith(NO_RESULT):
-            raise Fail(f"it needs the result of task {parent.task}: {parent.result.removeprefix(NO_RESULT)}")
         if parent.state == "done":
-            texts[parent.task] = parent.result or "null"
+            try:
+                texts[parent.task] = parent.result or "null"
+            except ResultUnavailable as error:
+                raise Fail(f"it needs the result of {error}") from None
         elif parent.ended:
             raise Fail(f"it needs the result of task {parent.task}, which is {parent.state}")
         else:  # an operator has released it. To wait here could take the parent's place

@@ -8,7 +8,6 @@ from functools import partial
 from typing import Any, Generic, NoReturn, TypeVar, cast
 
 from shadowq.protocol.errors import ShadowQError
-from shadowq.v1 import NO_RESULT
 from shadowq.worker.blocking import BlockingClient, run_async
 from shadowq.worker.client import Client, Status
 from shadowq.worker.task import ResultUnavailable as ResultUnavailable  # noqa: PLC0414 - its released import path
@@ -76,8 +75,6 @@ class Job(Generic[R_co]):
     def _result_in(self, status: Status) -> R_co:
         if status.state != "done":
             raise TaskFailed(status)
-        if status.result.startswith(NO_RESULT):
-            raise ResultUnavailable(f"task {status.task}: {status.result.removeprefix(NO_RESULT)}")
         return self._decode(status.result)
 
 

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import threading
 import weakref
+from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -17,7 +18,7 @@ from typing import Any
 import boto3
 import pytest
 
-from shadowq import Backoff, Client, Fail, NewTask, Retry, Task, Worker
+from shadowq import Backoff, Client, Fail, NewTask, ResultUnavailable, Retry, Task, Worker
 from shadowq.worker.concurrency import Held, Slots
 from shadowq.worker.heartbeats import Heartbeat
 from shadowq.worker.task import Unstorable
@@ -41,13 +42,13 @@ async def test_how_tasks_end(client: Client, shadowq: ShadowQ) -> None:
 
     async def states() -> list[tuple[str, int, str]]:
         found = [await client.status("q", name) for name in (*names, "next")]
-        return [(one.state, one.attempts, one.result or one.reason) for one in found]
+        return [(one.state, one.attempts, one.reason or one.result) for one in found]
 
     names = ["plain", "huge", "odd", "fails", "breaks", "exits", "retries"]
     await client.submit_many("q", [NewTask("x", name=name) for name in names])
     await client.submit("q", "x", name="next", after="fails")
     assert set(map(type, await app.drain(client))) == {Fail, KeyError, Retry, SystemExit, Unstorable}
-    unstored = "shadowq.no-result: the task has run, but its result cannot be stored: "
+    unstored = "the task has run, but its result cannot be stored: "
     huge = unstored + "it may have at most 262144 bytes, not 10000000"
     odd = unstored + "Encoding objects of type object is unsupported"
     ended = [
@@ -58,12 +59,27 @@ async def test_how_tasks_end(client: Client, shadowq: ShadowQ) -> None:
     ]
     waits, dependent = ("delayed", 1, "backoff"), ("dead-lettered", 0, "dependency fails: dead-lettered")
     assert await states() == [*ended, waits, waits, waits, dependent]
+    status = await client.wait("q", "huge")
+    assert status == await client.status("q", "huge")
+    assert huge in repr(status)
+    with pytest.raises(ResultUnavailable, match=huge):
+        _ = status.result
     for _ in range(2):
         shadowq.advance(600)
         await app.drain(client)
     assert await states() == [*ended, *[("dead-lettered", 3, "received too often")] * 2, waits, dependent]
     assert (await client.status("q", "breaks")).progress == "+++"
     wait_for(lambda: len(shadowq.messages("dead")) == 4, 30)
+
+
+@pytest.mark.parametrize("store", [NewTask, Task("").save])
+def test_keys_that_json_would_merge_are_refused(store: Callable[[object], object]) -> None:
+    with pytest.raises(TypeError, match="two keys of a dict would both become '1'"):
+        store([{1: "a", "1": "b"}])
+
+
+def test_infinity_reaches_a_handler() -> None:
+    assert Task(NewTask([float("inf")]).message.body).json() == [float("inf")]
 
 
 async def test_weights_middleware_and_concurrency(client: Client) -> None:
