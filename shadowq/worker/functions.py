@@ -227,7 +227,7 @@ class Queue:
         ):
             raise NotHere(f"this worker lacks the function {excerpt(repr(name))} of queue {self.name}")
 
-    async def _leave_to_newer(self, mismatch: Mismatch, task: Task, client: Client) -> Handler:
+    async def _leave_to_newer(self, mismatch: Mismatch, task: Task, client: Client) -> None:
         """Newer code may not have started, or may differ only in its validators, which no declaration shows.
 
         But a call of the wrong type is more likely a bug.
@@ -235,7 +235,6 @@ class Queue:
         is_early = _may_be_deploying(task) and not mismatch.is_of_type
         if is_early or self._applied.is_outdated(await client.attributes(self.name)):
             raise NotHere(f"this worker does not understand a call on queue {self.name}: {mismatch}")
-        raise mismatch
 
     async def _unknown(self, task: Task) -> None:
         if FUNCTION not in task.metadata:

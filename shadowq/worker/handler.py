@@ -22,13 +22,11 @@ class NotHere(BaseException):
 class Mismatch(Fail):
     """A well-formed call does not fit this worker's function, so another release may have submitted it.
 
-    ``only_unknown_fields``: the function could run, but without some fields of its arguments.
     ``is_of_type``: a value is another kind of JSON than its annotation asks for, such as a string for a number.
     """
 
-    def __init__(self, text: str, *, only_unknown_fields: bool = False, is_of_type: bool = False) -> None:
+    def __init__(self, text: str, *, is_of_type: bool = False) -> None:
         super().__init__(text)
-        self.only_unknown_fields = only_unknown_fields
         self.is_of_type = is_of_type
 
 
@@ -47,7 +45,7 @@ class Decoding:
 class Handler:
     """``attempts`` 0: as many as its queue allows. ``prepare``: before each attempt; retried in an outage.
 
-    ``on_mismatch``: returns the handler to call instead, or raises NotHere or the Mismatch. Also retried in an outage.
+    ``on_mismatch``: raises NotHere if the call may be for newer code. Also retried in an outage.
     """
 
     function: Callable[[Task], Any]
@@ -57,7 +55,7 @@ class Handler:
     process: bool
     attempts: int = 0
     prepare: Callable[[Task, Client], Awaitable[None]] | None = None
-    on_mismatch: Callable[[Mismatch, Task, Client], Awaitable[Handler]] | None = None
+    on_mismatch: Callable[[Mismatch, Task, Client], Awaitable[None]] | None = None
     dead_letters: bool = True
 
     @cached_property

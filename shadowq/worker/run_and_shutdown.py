@@ -358,10 +358,9 @@ class Run:
         try:
             return await self._call_in_time(handler, deadline_s, task)
         except Mismatch as mismatch:
-            if handler.on_mismatch is None:
-                raise
-            instead = await self._despite_outages(partial(handler.on_mismatch, mismatch, task))
-        return await self._call_in_time(instead, deadline_s, task)
+            if handler.on_mismatch is not None:
+                await self._despite_outages(partial(handler.on_mismatch, mismatch, task))
+            raise
 
     async def _call_in_time(self, handler: Handler, deadline_s: float | None, task: Task) -> object:
         if deadline_s is not None and deadline_s <= self._loop.time():
