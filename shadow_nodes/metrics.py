@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
+from platform import python_version
 from typing import Protocol, TypeVar, runtime_checkable
 
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
@@ -79,7 +80,7 @@ class NodeMetrics(Collector):
             self.installs += write.install is not None
 
     def collect(self) -> Iterator[Metric]:
-        yield InfoMetricFamily("shadowq_build", "The running version", {"version": VERSION})
+        yield InfoMetricFamily("shadowq_build", "The running version", {"version": VERSION, "python": python_version()})
         yield CounterMetricFamily("shadowq_node_frames_received", "Frames from managers", self.frames_in)
         yield CounterMetricFamily("shadowq_node_frames_sent", "Frames to managers", self.frames_out)
         yield CounterMetricFamily("shadowq_node_entries_written", "Log entries made durable", self.entries)

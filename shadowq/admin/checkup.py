@@ -25,6 +25,7 @@ class Vitals(TypedDict, total=False):
     write_seconds: float
     fast_writes: int
     database_server: str
+    python: str
     open_files: int
     open_files_max: int
     connections: int

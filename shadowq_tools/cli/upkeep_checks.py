@@ -1,4 +1,4 @@
-"""What ``shadowq doctor`` says about upkeep that is due: backups, and etcd's version."""
+"""What ``shadowq doctor`` says about upkeep that is due: backups, and the versions of etcd and Python."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import Final
 from shadowq.admin.backup import BackupState
 from shadowq.now import utc_text
 from shadowq_tools.cli.findings import Finding, Look
+from shadowq_tools.local_cluster.status import first_names
 
 UNSCHEDULED_AGE_MAX_S: Final = 2 * 86_400
 ETCD_FAULTS: Final = {
@@ -19,6 +20,8 @@ ETCD_FAULTS: Final = {
 """The patch of each series that fixes it, from etcd's changelogs. Managers depend on leases and on a watch."""
 ETCD_SERIES_MIN: Final = (3, 5)
 """Earlier ones get no more fixes."""
+_pauses_long = re.compile(r"3\.14\.[0-4](?!\d)").match
+"""These releases of Python never start a full garbage collection, so GcPauses cannot freeze anything."""
 _LOGS: Final = "In a cluster of shadowq init, ./backups.sh runs such commands; see journalctl -u shadowq-autobackup on"
 
 
@@ -43,6 +46,12 @@ def upkeep_warnings(look: Look) -> Iterator[str]:
     versions = {one for checkup in look.checkups.values() for one in checkup.get("etcd_versions", {}).values()}
     if faulty := [f"etcd {one} {', and '.join(faults)}" for one in sorted(versions) if (faults := _faults(one))]:
         yield f"warning: {'; '.join(faulty)}: upgrade one member at a time to 3.5.13 or later, as Debian 13 has"
+    processes = [*look.checkups.items(), *((name, row) for name, rows in look.nodes.items() for row in rows)]
+    if slow := sorted({name for name, vitals in processes if _pauses_long(vitals.get("python", ""))}):
+        yield (
+            f"warning: Python 3.14.0 to 3.14.4 runs {first_names(slow)}, and its garbage collector stops a process "
+            "with many queues for ten times as long: use 3.14.5 or later, or 3.13"
+        )
 
 
 def _states(look: Look) -> list[BackupState]:

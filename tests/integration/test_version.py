@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from platform import python_version
 from urllib.request import urlopen
 
 import pytest
@@ -28,9 +29,12 @@ def test_every_process_shows_its_version(tmp_path: Path) -> None:
             with urlopen(f"{url}/readyz") as answer:
                 assert (answer.read(), answer.headers["Server"]) == (b"ready\n", f"shadowq/{VERSION}")
             with urlopen(f"{url}/metrics") as answer:
-                assert f'shadowq_build_info{{version="{VERSION}"}} 1.0\n' in answer.read().decode()
+                labels = f'python="{python_version()}",version="{VERSION}"'
+                assert f"shadowq_build_info{{{labels}}} 1.0\n" in answer.read().decode()
             first = cluster.log_path(name).read_text().splitlines()[0]
             assert json.loads(first)["version"] == VERSION
+        checkup = cluster.admin.checkup()
+        assert [one["python"] for one in (checkup, *checkup["nodes"])] == [python_version()] * 2
         report = status.collect(cluster)
         wait_for(lambda: cluster.admin.upgrade_state()["version"] == NEWEST, 10, "a new cluster needs no upgrade")
     assert [each["version"] for each in [*report["nodes"], *report["managers"]]] == [VERSION, VERSION]

@@ -200,6 +200,8 @@ def _vitals(families: Iterable[Metric]) -> Vitals:
                     found["certificates"][sample.labels["file"]] = sample.value
                 case "shadowq_node_database_info":
                     found["database_server"] = sample.labels["server"]
+                case "shadowq_build_info" if "python" in sample.labels:
+                    found["python"] = sample.labels["python"]
                 case name if name in GAUGES:
                     found[GAUGES[name]] = int(sample.value)
                 case "shadowq_node_write_seconds_count":

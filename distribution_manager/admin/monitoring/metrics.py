@@ -10,6 +10,7 @@ import asyncio
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
+from platform import python_version
 
 from prometheus_client import CollectorRegistry, Gauge, ProcessCollector, generate_latest
 from prometheus_client.core import (
@@ -125,7 +126,7 @@ class Metrics(Collector):
 
     def _of_core(self) -> Iterator[Metric]:
         core = self._core
-        yield InfoMetricFamily("shadowq_build", "The running version", {"version": VERSION})
+        yield InfoMetricFamily("shadowq_build", "The running version", {"version": VERSION, "python": python_version()})
         yield from self._takeovers()
         text = "Shard records found rolled back in etcd, as after a restore from a backup"
         yield CounterMetricFamily("shadowq_records_put_back", text, core.records_restored)

@@ -69,3 +69,12 @@ def test_known_faults_of_etcd(version: str, faults: str) -> None:
     look.checkups["m-a"]["etcd_versions"] = {"e1": version}
     text = "".join(upkeep_warnings(look))
     assert [word for word in ("different", "times", "leases", "fixes") if word in text] == faults.split()
+
+
+@pytest.mark.parametrize(
+    ("version", "is_slow"), [("3.13.4", 0), ("3.14.0", 1), ("3.14.4", 1), ("3.14.5", 0), ("3.14.10", 0)]
+)
+def test_pythons_with_long_collection_pauses(version: str, is_slow: int) -> None:
+    look = healthy()
+    look.checkups["m-b"]["python"] = look.checkups["m-a"]["nodes"][2]["python"] = version
+    assert ["m-b" in one and "n-c" in one and "3.14.5" in one for one in upkeep_warnings(look)] == [True] * is_slow
