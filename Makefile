@@ -96,8 +96,8 @@ release: .venv-release/.ready ## build and tag a release; uploads nothing (see C
 	@.venv-release/bin/python tools/release.py
 
 clean: ## remove virtual environments, caches and build output; data directories stay
-	rm -rf .venv .venv-bench .venv-release .venv-train .venv-celery .venv-django .venv-lowest .venv-docs
-	rm -rf .aws-sdk-cpp .brokers .kubernetes .minio build dist *.egg-info client/build client/*.egg-info
+	rm -rf .venv .venv-bench .venv-release .venv-train .venv-celery .venv-django .venv-lowest .venv-docs .venv-3.14
+	rm -rf .aws-sdk-cpp .brokers .kubernetes .minio .python3.14 build dist *.egg-info client/build client/*.egg-info
 	rm -rf .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage*
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
@@ -125,6 +125,12 @@ test-drills: $(READY) ## failures under load
 # The clients are installed once, into .pytest_cache. Without a network, these tests are skipped.
 test-clients: $(READY) ## SQS clients from PyPI and npm
 	$(BIN)/pytest -m "clients and not slow" -rs tests/conformance/clients $(ARGS)
+
+# Python 3.14 evaluates annotations lazily. With it, pip chooses Django 6, which has tasks built in.
+CLIENT_LIBRARIES := $(addprefix tests/workers/test_,$(addsuffix .py,values pydantic_models functions steps outcomes worker hooks)) \
+	$(addprefix tests/contrib/test_,$(addsuffix .py,django celery))
+test-newest-python: .venv-3.14/.ready ## functions, workers, Django and Celery on Python 3.14; needs python3.14 or micromamba
+	.venv-3.14/bin/pytest -n 2 --dist loadfile -m "not long and not slow" -rsfE $(CLIENT_LIBRARIES) $(ARGS)
 
 test-resends: $(READY) ## Go, Ruby, PHP and C++ clients that lose answers; needs Debian and micromamba
 	@$(INSTALL) aws-sdk-cpp aws-sdk-go aws-sdk-ruby async-aws
@@ -314,6 +320,14 @@ $(BENCH_READY): pyproject.toml uv.lock
 	$(@D)/bin/python -m pip install --quiet uv
 	$(@D)/bin/python tools/lower_bounds.py >$(@D)/lowest.txt
 	$(@D)/bin/uv pip install --quiet --python $(@D) --editable . --group dev --requirements $(@D)/lowest.txt
+	@touch $@
+
+.venv-3.14/.ready: pyproject.toml
+	@$(INSTALL) python3.14
+	@[ -x $(@D)/bin/python ] || PATH="$(CURDIR)/.python3.14/bin:$$PATH" python3.14 -m venv $(@D) || \
+		{ echo "Python 3.14 is needed: install python3.14 or micromamba" >&2; rm -rf $(@D); exit 1; }
+	$(@D)/bin/python -m pip install --quiet --no-compile --editable ".[celery,django,local,postgres,sqs,tracing]" \
+		attrs django-tasks hypothesis opentelemetry-instrumentation-celery pydantic pytest-asyncio pytest-timeout pytest-xdist
 	@touch $@
 
 .venv-celery/.ready: tests/contrib/upstream/requirements.txt pyproject.toml

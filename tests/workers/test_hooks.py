@@ -142,7 +142,8 @@ async def test_the_page(client, monkeypatch, pytestconfig):
 
 def test_djangos_connections_need_no_hook(tmp_path, monkeypatch):
     monkeypatch.setenv("DATABASE", str(tmp_path / "db"))
-    command = [sys.executable, "-m", "pytest", Path(__file__).with_name("django_shop.py")]
+    unclosed = "ignore:unclosed database:ResourceWarning"  # one test keeps Django from closing its connection
+    command = [sys.executable, "-m", "pytest", "-W", unclosed, Path(__file__).with_name("django_shop.py")]
     assert subprocess.run(command, check=False).returncode == 0
 
 
