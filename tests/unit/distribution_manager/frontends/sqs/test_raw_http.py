@@ -345,7 +345,7 @@ def test_the_query_protocol_has_its_own_message_for_a_missing_queue(server: Any)
 
 
 def test_forms_that_cannot_be_read(server: Any) -> None:
-    for body in (b"Action=%ff", b"Action=\xff", b"&".join(b"a%d=" % number for number in range(3_000))):
+    for body in (b"Action=%ff", b"Action=\xff", b"&".join(b"a%d=" % number for number in range(5_000))):
         status, _, content = server.raw(body, FORM)
         assert status == 400
         assert b"MalformedQueryString" in content

@@ -356,11 +356,9 @@ class Reference:
             receives = first_ms = 0
         elif self.settings.fifo and not redriven:
             content = replace(content, deduplication_id=message_id(*m.message_id))
-        self.outbox.append(
-            OutboxMessage(
-                self.next_number, m.message_id, content, sent_ms, target, source, redriven, receives, first_ms
-            )
-        )
+        fields = self.next_number, m.message_id, content, sent_ms, target, source, redriven, receives, first_ms
+        uncounted_ms = max(0, m.sent_ms - sent_ms) if self.version >= 6 else 0
+        self.outbox.append(OutboxMessage(*fields, paused_ms=uncounted_ms))
         self.next_number += 1
 
     def find(self, key: int) -> Held | None:
