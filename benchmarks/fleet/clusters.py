@@ -89,6 +89,8 @@ class ShadowQ:
         self._shadowq = [*python_of(tree), "-m", "distribution_manager"]
         self._folder = folder = processes.folder / "cluster"
         init = [*self._shadowq, "init", str(folder), *(f"{region}={ADDRESS[region]}" for region in REGIONS)]
+        if tree == REPOSITORY:  # earlier releases need no choice, and 0.4 knows no such option
+            init.append("--no-backups")
         if per_region > 1:
             init += ["--processes", str(per_region)]
         own_contexts = os.environ | {"XDG_CONFIG_HOME": str(processes.folder)}

@@ -38,7 +38,10 @@ def add_commands(commands: Any) -> None:
     init.add_argument("--alerts", metavar="URL", default="", help="run Prometheus on two hosts, and alert this webhook")
     text = "schedule backups and etcd snapshots to s3://BUCKET/PREFIX, or to a directory that all hosts mount"
     init.add_argument("--backups", metavar="PLACE", help=text)
-    init.add_argument("--no-backups", dest="backups", action="store_const", const="", help="stop scheduled backups")
+    text = "make no scheduled backups; a new cluster needs this or --backups"
+    init.add_argument("--no-backups", dest="backups", action="store_const", const=False, help=text)
+    text = "the region of PLACE, to back up queues whose AllowedRegions have it; any: back up all queues there"
+    init.add_argument("--place-region", metavar="REGION", help=text)
     text = "AWS configuration file with the bucket's credentials (default: the hosts' instance role)"
     init.add_argument("--s3-credentials", type=Path, metavar="FILE", help=text)
     text = "how many managers each host runs, and how many nodes; allow two cores for each pair (default: 1)"
@@ -109,8 +112,7 @@ def _plan(options: argparse.Namespace, folder: Path) -> tuple[Cluster, Package |
         if extra not in package.extras:
             raise ConfigError(f"--extras: {extra!r} is unknown: {suggestion(extra, package.extras)}")
     given = {name: value for name in REMEMBERED if (value := getattr(options, name)) is not None}
-    if options.backups is not None:  # without a last slash, because the hosts compare the place's name
-        given |= {"backups": re.sub(r"(?<=\w)/+$", "", options.backups), "backups_stopped": not options.backups}
+    given |= _backup_options(options, before)
     cluster = replace(before, hosts=hosts, users=users, wheel=package.name if package else "", extras=extras, **given)
     cluster.check_options()
     for name in (name for name in ("console", "grpc") if given.get(name) is False):
@@ -118,7 +120,24 @@ def _plan(options: argparse.Namespace, folder: Path) -> tuple[Cluster, Package |
             raise ConfigError(f"--no-{name}: your settings in {folder} have {name}-listen: remove that line")
     if options.s3_credentials and not cluster.backups.startswith("s3://"):
         raise ConfigError("--s3-credentials requires --backups s3://BUCKET/PREFIX")
+    # A cluster that has never chosen is asked at its upgrade, so that no renewal or repair has to wait for a bucket.
+    if not (cluster.backups or cluster.backups_stopped) and (options.package or not before.hosts):
+        raise ConfigError("choose a place for backups with --backups PLACE, or decline them with --no-backups")
     return cluster, package
+
+
+def _backup_options(options: argparse.Namespace, before: Cluster) -> dict[str, object]:
+    """The region, and the consent that it gives, do not pass to another place."""
+    if options.backups == "":
+        raise ConfigError("--backups is empty: name a place, or decline backups with --no-backups")
+    given: dict[str, object] = {}
+    place = before.backups
+    if options.backups is not None:  # without a last slash, because the hosts compare the place's name
+        place = re.sub(r"(?<=\w)/+$", "", options.backups or "")
+        given = {"backups": place, "backups_stopped": not place}
+    if options.place_region is not None or place != before.backups:
+        given["place_region"] = options.place_region or ""
+    return given
 
 
 def _context(folder: Path, cluster: Cluster, known: Context | None) -> Context:

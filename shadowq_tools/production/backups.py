@@ -47,7 +47,8 @@ def write_backups(folder: Path, cluster: Cluster, host: str, credentials: str) -
         write(target / "backups" / name, read_key_bytes(target / "etc" / name))
     write(target / "backups" / CREDENTIALS, credentials)
     etcd = ",".join(f"https://{other}:2379" for other in hosts)
-    write(target / "backups/settings.env", variables(MANAGERS=cluster.link_addresses(), ETCD=etcd))
+    region = "" if cluster.predates(6) else cluster.place_region
+    write(target / "backups/settings.env", variables(MANAGERS=cluster.link_addresses(), ETCD=etcd, PLACE_REGION=region))
     write(target / "backups/place", cluster.backups + "\n")
     write(target / "shadowq-backups", (TEMPLATES / "shadowq-backups").read_bytes())
 
@@ -55,5 +56,11 @@ def write_backups(folder: Path, cluster: Cluster, host: str, credentials: str) -
     write(target / "shadowq-autobackup.timer", render("shadowq-autobackup.timer", minute=minute, second=second))
     directory = cluster.backups if cluster.backups.startswith("/") else ""
     writable = directory and f"-{directory}"  # if it is missing, the round must still run, to report that
-    unit = render("shadowq-autobackup.service", directory=directory, writable=writable)
+    unit = render("shadowq-autobackup.service", mounts=_mount_units(directory), writable=writable)
     write(target / "shadowq-autobackup.service", unit + render("build-first.service"))
+
+
+def _mount_units(directory: str) -> str:
+    """The units that may mount it. WantsMountsFor= would find them, but only from systemd 256 on."""
+    parts = [re.sub(r"[^\w.]", lambda found: f"\\x{ord(found[0]):02x}", part) for part in Path(directory).parts[1:]]
+    return " ".join("-".join(parts[:count]) + ".mount" for count in range(1, len(parts) + 1))

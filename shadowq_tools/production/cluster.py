@@ -26,7 +26,8 @@ class Cluster(msgspec.Struct, frozen=True):
 
     ``hosts``: by region. ``users``: by host, for ssh; "" leaves the choice to ssh's configuration, and a host that is
     not listed has root. ``days``: how long new certificates last. ``processes``: the managers on each host, and the
-    nodes. ``backups``: their place. ``backups_stopped`` tells --no-backups from a copy that is older than --backups.
+    nodes. ``backups``: their place. ``backups_stopped`` tells --no-backups from no choice at all.
+    ``place_region``: for ``shadowq backup run``.
     """
 
     hosts: dict[str, str] = {}
@@ -39,6 +40,7 @@ class Cluster(msgspec.Struct, frozen=True):
     grpc: bool = False
     backups: str = ""
     backups_stopped: bool = False
+    place_region: str = ""
 
     def user(self, host: str, region: str) -> str:
         """A new host gets the user of the one that it replaces, or else of the first."""
@@ -69,6 +71,8 @@ class Cluster(msgspec.Struct, frozen=True):
                 f"--backups: {self.backups!r} is neither s3://BUCKET/PREFIX nor the absolute path of a directory that "
                 "all hosts mount. Use letters, digits and . / = + @ _ -"
             )
+        if self.place_region and not (self.backups and re.fullmatch(r"\w[\w-]*", self.place_region, re.ASCII)):
+            raise ConfigError("--place-region: give --backups PLACE, and the name of its region or the word any")
         if self.backups and self.predates(5):
             raise ConfigError(f"{self.wheel} cannot schedule backups: name a newer --package, or add --no-backups")
 

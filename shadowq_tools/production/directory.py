@@ -136,7 +136,8 @@ def _write_installer(target: Path, cluster: Cluster, package: Package | None) ->
         EXTRAS=",".join(sorted({*cluster.extras, *["s3"] * cluster.backups.startswith("s3:")})),
         SERVICES=" ".join(f"{unit}={port}" for unit, port in ports.items()),
         BACKUPS=cluster.backups,
-        BACKUPS_STOPPED="yes" * cluster.backups_stopped,
+        # A directory without the key has declined before backups began, so it must not stop them.
+        BACKUPS_STOPPED="yes" * (cluster.backups_stopped and (target.parents[1] / backups.KEY).exists()),
     )
     write(target / "host.env", text)
 

@@ -78,7 +78,7 @@ class Desk:
             options = f"--listen 127.0.0.1:{order} --endpoints {endpoints} --tls-ca $PWD/ca.crt"
             self.run(f"systemd-run ~/proxy/bin/shadowq proxy {options}")
             self.run(f"curl -fs --retry 60 --retry-delay 1 --retry-all-errors http://127.0.0.1:{order}/readyz")
-        self.run("shadowq keys create load > load.key")
+        self.run("shadowq keys create load --allow '*:*' > load.key")  # older releases have no --full-access
 
     @contextmanager
     def load(self, history: Path) -> Iterator[None]:

@@ -139,7 +139,8 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> Path:
     make_authority(folder)
     certify(folder, "own")
     (folder / "balancer.pem").write_text((folder / "own.pem").read_text() + (folder / "own.key").read_text())
-    (folder / "keys.json").write_text(json.dumps([{"access_key_id": KEY, "user": "test", "secret": SECRET}]))
+    key = {"access_key_id": KEY, "user": "test", "secret": SECRET, "grants": [{"queues": ["*"]}]}
+    (folder / "keys.json").write_text(json.dumps([key]))
     return folder
 
 

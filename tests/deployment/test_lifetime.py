@@ -92,6 +92,8 @@ def test_a_newer_init_maintains_the_old_release(desk: Desk) -> None:
 def test_the_upgrade_opens_no_port_and_can_be_undone_until_it_is_finished(desk: Desk) -> None:
     upgrade, finish = PAGE["Upgrade"]
     ports = _open_ports(desk)
+    assert "decline them with --no-backups" in desk.run(upgrade, status=1).stderr
+    desk.run("shadowq init . --no-backups")
     desk.run(f"{upgrade}shadowq init . --package shadowq-0.4*.whl; ./deploy.sh")
     assert {release[:5] for release in desk.releases()} == {"0.4.0"}
     desk.run(upgrade + finish)

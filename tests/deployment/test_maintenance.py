@@ -34,7 +34,8 @@ def desk(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFactory) 
 def test_upgrade_from_0_3(desk: Desk) -> None:
     upgrade, finish = PAGE["Upgrade"]
     assert {release[:5] for release in desk.releases()} == {"0.3.0"}
-    desk.run(upgrade)
+    assert "decline them with --no-backups" in desk.run(upgrade, status=1).stderr
+    desk.run(upgrade.replace("--package", "--no-backups --package"))
     assert desk.releases() == [VERSION] * 6
     desk.run(finish)
     desk.hosts[0].run("ss -Hltn | grep -E ':9[79]24 '", status=1)
@@ -68,7 +69,7 @@ def test_a_lost_machine_is_replaced(desk: Desk) -> None:
 
     # the new machine is now part of every quorum
     desk.hosts[1].run("systemctl stop shadowq-{manager,node,etcd}")
-    desk.run("shadowq keys create later; ./deploy.sh")
+    desk.run("shadowq keys create later --full-access; ./deploy.sh")
     assert desk.releases() == [VERSION] * 6
 
 

@@ -177,7 +177,8 @@ def _keys(at: str, value: Any, *, types: bool = True) -> Iterator[str]:
 
 
 def initialization() -> Iterator[str]:
-    printed = shadowq("init live a=10.0.0.1 b=10.0.0.2 c=10.0.0.3 --no-dns-check --json", on_cluster=False)
+    choice = " --no-backups" * (TREE / "shadowq_tools/production/backups.py").exists()
+    printed = shadowq(f"init live a=10.0.0.1 b=10.0.0.2 c=10.0.0.3 --no-dns-check --json{choice}", on_cluster=False)
     yield from _json("shadowq init", printed)
 
 

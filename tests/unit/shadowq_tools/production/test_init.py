@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import socket
 import subprocess
@@ -41,9 +42,10 @@ def files() -> dict[Path, bytes]:
 
 
 def init(*arguments: str) -> set[str]:
-    """The names of the files that existed, and have changed."""
-    before = files()
-    assert cli.main(["init", str(LIVE), *arguments]) == 0
+    """The names of the files that existed, and have changed. A first run declines backups, unless it names a place."""
+    before, choice = files(), ["--no-backups"] * (not (LIVE / "cluster.json").exists())
+    has_place = any(word.startswith("--backups") for word in arguments)
+    assert cli.main(["init", str(LIVE), *arguments, *([] if has_place else choice)]) == 0
     return {file.name for file, _ in before.items() - files().items()}
 
 
@@ -140,6 +142,10 @@ def test_the_operators_text_stays_text() -> None:
         *((f"c={host}", "not a DNS name") for host in ("q3:22", "$(id)", "..", "-v", "::1", "10.0.3")),
         *((f"c={user}@q3.test", "not a user's name") for user in ("-oX=y", "$(id)", "a;b")),
         *((f"c=q3.test --backups {place}", "neither s3://") for place in ("here", "/a%n", "s3://", "https://b")),
+        ("c=q3.test", "--backups PLACE, or decline them with --no-backups"),
+        ("c=q3.test --backups=", "--backups is empty"),
+        ("c=q3.test --no-backups --place-region a", "--place-region: give --backups"),
+        ("c=q3.test --backups /mnt/b --place-region a,b", "the name of its region"),
         ("c=q3.test --processes 9", "1 to 8"),
         ("c=q3.test --s3-credentials x", "requires --backups s3://"),
         ("c=q3.test --backups s3://b --s3-credentials missing", "No such file"),
@@ -313,6 +319,52 @@ def test_backups_are_turned_on_and_off_and_keep_their_key(capsys) -> None:
     assert "add --no-backups" in refusal(capsys, "--package", wheel("0.4.0"))
     assert "backup.key" not in init("--no-backups") | init("--backups=/mnt/backups") | init("--no-backups")
     assert "backup-age-max-s" not in settings()
+
+
+def test_a_cluster_that_has_never_chosen_is_maintained_and_must_choose_at_its_upgrade(capsys) -> None:
+    init(*HOSTS, "--package", wheel("0.4.0"))
+    as_of_release_0_4()
+    assert not init("--renew") & {"secret", "encryption", "node-key", "ca.key"}
+    assert "decline them with --no-backups" in refusal(capsys, "--package", wheel("0.6.0"))
+    init("--package", wheel("0.6.0"), "--no-backups")
+    init("--package", wheel("0.6.1"))
+
+
+def test_a_copy_from_before_backups_began_cannot_stop_them() -> None:
+    init(*HOSTS, "--no-backups")
+    assert variable(FIRST / "host.env", "BACKUPS_STOPPED") == ""
+    init("--backups=/mnt/backups")
+    init("--no-backups")
+    assert variable(FIRST / "host.env", "BACKUPS_STOPPED") == "yes"
+
+
+def test_the_region_of_a_place_reaches_the_rounds_and_no_other_place() -> None:
+    def regions() -> list[str]:
+        script = (FIRST / "shadowq-backups").read_text().replace("/etc/shadowq-backups", str(FIRST / "backups"))
+        script = script.replace('"${as_user[@]}" /opt/shadowq/bin/shadowq', "echo")
+        printed = (subprocess.check_output(["bash", "-c", script, "", one], text=True) for one in ("run", "create"))
+        return re.findall(r"--place-region (\S+)", "".join(printed))
+
+    init(*HOSTS, "--backups=s3://bucket/live", "--place-region=b")
+    init("--backups=s3://bucket/live/")
+    assert regions() == ["b", "b"]
+    init("--package", wheel("0.5.0"))
+    assert regions() == []
+    init("--package", wheel("0.6.0"))
+    assert regions() == ["b", "b"]
+    init("--backups=s3://other/live")
+    assert regions() == []
+
+
+def test_a_round_waits_for_its_mount_and_runs_if_that_fails() -> None:
+    init(*HOSTS, "--backups=/mnt/our-backups//live")
+    for unit, mounts in (
+        (FIRST / "shadowq-autobackup.service", r"mnt.mount mnt-our\x2dbackups.mount mnt-our\x2dbackups-live.mount"),
+        (Path(__file__).parents[4] / "deploy/systemd/shadowq-backup.service", r"var-lib-shadowq\x2dbackups.mount"),
+    ):
+        settings = re.findall(r"^(\w+)=(.*)", unit.read_text(), re.MULTILINE)
+        assert {(name, f"network-online.target {mounts}") for name in ("Wants", "After")} <= set(settings)
+        assert not dict(settings).keys() & {"Requires", "RequiresMountsFor", "StateDirectory"}
 
 
 def test_a_colleagues_certificate_serves_no_port_and_replaces_no_file() -> None:
