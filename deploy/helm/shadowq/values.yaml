@@ -14,6 +14,10 @@ image:
 # A Secret with the keys `link` and `encryption`. It must have the same values in all regions.
 secret: shadowq
 
+# A release needs TLS, a key for its nodes, and backups. List here what you do without:
+# link-tls, endpoint-tls, etcd-tls, encryption-at-rest, backups.
+decline: []
+
 # A Secret with the key `roles.json` lets pods use their service accounts in place of access keys: docs/roles.md.
 # Its other keys, such as an issuer's ca.crt, are files in /etc/shadowq/roles.
 rolesSecret: ""
@@ -21,7 +25,7 @@ rolesSecret: ""
 etcd:
   # Required, and the same in all regions: host:port, or the name of an SRV record.
   endpoints: []
-  # A Secret with ca.crt, tls.crt and tls.key turns mutual TLS on.
+  # Required: a Secret with ca.crt, tls.crt and tls.key, for mutual TLS.
   tlsSecret: ""
   # A user, and a Secret with the key `password`.
   user: ""
@@ -32,7 +36,7 @@ links:
   # How others reach a pod of this region: by its `ip`, or by its name in `dns`, which all regions must then resolve.
   advertise: ip
   clusterDomain: cluster.local
-  # A Secret with ca.crt, tls.crt and tls.key turns mutual TLS on. It needs `advertise: dns`.
+  # Required: a Secret with ca.crt, tls.crt and tls.key, for mutual TLS. It needs `advertise: dns`.
   tlsSecret: ""
   # To turn TLS on in a running cluster, bring all regions to `allow`, then to `prefer`, then to `require`.
   tlsMode: require
@@ -42,7 +46,7 @@ endpoint:
   type: ClusterIP
   port: 9324
   annotations: {}
-  # A Secret with tls.crt and tls.key turns HTTPS on.
+  # Required, unless behindTlsProxy: a Secret with tls.crt and tls.key, for HTTPS.
   tlsSecret: ""
   # TLS terminates at a load balancer or an Ingress. Let networkPolicy.clients admit nothing else.
   behindTlsProxy: false
@@ -94,6 +98,8 @@ managers:
 nodes:
   # With autoscaling: the minimum. Scaling down is refused: ../README.md says how to remove a node.
   replicas: 1
+  # Required: a Secret with the key `key`, from `openssl rand -hex 32`. It encrypts the messages. Keep a copy.
+  keySecret: ""
   # How long a node may take to read its store, before Kubernetes restarts it.
   startupSeconds: 3600
   # More options of `shadowq node`.
@@ -106,6 +112,7 @@ nodes:
     storageClassName: ""
   # PostgreSQL as the store. Each node needs a database of its own: $(POD_INDEX) in the URL is its number.
   # No other region may use the same server. A node still needs its volume, but 1Gi is enough.
+  # The URL needs an sslmode, best verify-full.
   postgres:
     url: ""
     # A Secret with the key `password`. Its other keys, such as ca.crt, are files in /etc/shadowq/postgres.
@@ -152,8 +159,10 @@ prometheus:
     labels: {}
     interval: 15s
 
-# A CronJob backs up the queues of all regions, and prunes. Name a bucket or a claim, in one release of the cluster.
+# Required. A CronJob backs up the queues of all regions into a bucket or a claim, prunes, and checks weekly.
 backups:
+  # The region whose release has the CronJob; by default this one. The other releases need only this value.
+  region: ""
   # s3://BUCKET/PREFIX, and its server if that is not Amazon's.
   bucket: ""
   s3Endpoint: ""
@@ -164,7 +173,11 @@ backups:
   claim: ""
   # A Secret with the key `key`, from `openssl rand -hex 32`.
   keySecret: ""
+  # The region of the bucket or claim, to back up queues whose AllowedRegions have it. `any` backs up all queues there.
+  placeRegion: ""
   schedule: "*/15 * * * *"
+  # `shadowq doctor` and an alert report a last good backup that is older. Give all releases the same value.
+  ageMaxSeconds: 3600
   keepLast: 96
   keepDaily: 14
   # A Job that takes longer is ended, so that the next one can begin.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import secrets
 import shutil
 import subprocess
@@ -20,7 +21,13 @@ from tests.deployment.conftest import NEXT_VERSION, ROOT, make_certificate, pip,
 from tests.deployment.machines import GATEWAY
 
 CHART = str(ROOT / "deploy" / "helm" / "shadowq")
-REQUIRED = f"region=one,image.repository=shadowq,image.tag=this,etcd.endpoints={{{ETCD}}}"
+REQUIRED = f"region=one,image.repository=shadowq,image.tag=this,etcd.endpoints={{{ETCD}}},nodes.keySecret=node-key"
+PROTECTIONS = {
+    "link-tls": r"links\.tlsSecret",
+    "endpoint-tls": r"endpoint\.(tlsSecret|behindTlsProxy)",
+    "etcd-tls": r"etcd\.tlsSecret",
+    "backups": r"backups\.(bucket|claim|region)",
+}
 SYSTEM_PYTHON = f"/usr/bin/python3.{sys.version_info.minor}"
 DOMAIN = "default.svc.cluster.local"
 CERTIFIED = [
@@ -36,7 +43,9 @@ def need(*programs: str) -> None:
 
 
 def set_options(*values: str) -> list[str]:
-    return [f"--set={value}" for value in (REQUIRED, *values)]
+    """They decline each protection that ``values`` do not give."""
+    declined = [name for name, given in PROTECTIONS.items() if not re.search(given, ",".join(values))]
+    return [f"--set-json=decline={json.dumps(declined)}", *(f"--set={value}" for value in (REQUIRED, *values))]
 
 
 class Kubernetes:
@@ -95,6 +104,7 @@ def kubernetes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPath
             made.add_secret(
                 "shadowq", *(f"--from-literal={key}={secrets.token_hex()}" for key in ("link", "encryption"))
             )
+            made.add_secret("node-key", f"--from-literal=key={secrets.token_hex()}")
             yield made
         finally:
             server.kill()

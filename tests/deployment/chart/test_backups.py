@@ -51,7 +51,7 @@ def test_backups_are_made_and_pruned(kubernetes: Kubernetes, bucket: str, reques
 
     kubernetes.helm("install", RELEASE, values, "backups.claim=kept,backups.schedule=@yearly")
     request.addfinalizer(lambda: kubernetes.run("helm", "uninstall", RELEASE))
-    kubernetes.shadowq(RELEASE, "keys", "create", "admin")
+    kubernetes.shadowq(RELEASE, "keys", "create", "admin", "--full-access")
     back_up_now("first")
     back_up_now("second")
     assert listed(*map(str, kubernetes.folder.glob("volumes/*/backups"))) == [(2, 1)]

@@ -81,7 +81,7 @@ def test_three_regions_are_upgraded_under_load(kubernetes: Kubernetes, tmp_path:
     with ThreadPoolExecutor() as threads:
         list(threads.map(lambda release: kubernetes.helm("install", release, "managers.replicas=1"), releases))
     wait_for_processes(kubernetes, first, VERSION, 6)
-    key = parse_key(kubernetes.shadowq(first, "keys", "create", "admin"))
+    key = parse_key(kubernetes.shadowq(first, "keys", "create", "load", "--allow=*:*"))
     endpoints = {release: f"http://{release}-sqs.{DOMAIN}:9324" for release in releases}
     pods, upgraded = kubernetes.folder / "pods", "managers.replicas=1,image.tag=next"
 
@@ -116,7 +116,7 @@ def test_a_region_with_tls_everywhere_is_spread_and_keeps_its_budget(kubernetes:
     for kind in ("manager", "node"):
         assert {pod["spec"]["nodeName"] for pod in kubernetes.get("pods", f"{release}-{kind}").values()} == set(ZONES)
 
-    key = parse_key(kubernetes.shadowq(release, "keys", "create", "admin"))
+    key = parse_key(kubernetes.shadowq(release, "keys", "create", "load", "--allow=*:*"))
     endpoints, enter = {release: f"https://{release}-sqs.{DOMAIN}:9324"}, [*kubernetes.enter, "AWS_CA_BUNDLE=ca.crt"]
     with under_load(tmp_path / "history.jsonl", endpoints, key, enter=enter):
         kubernetes.run("kubectl", "cordon", *ZONES)
@@ -160,7 +160,7 @@ def test_tls_is_turned_on_region_by_region_under_load(kubernetes: Kubernetes, tm
     for release in releases:
         kubernetes.helm("install", release, plain)
     wait_for_processes(kubernetes, releases[0], VERSION, 4)
-    key = parse_key(kubernetes.shadowq(releases[0], "keys", "create", "admin"))
+    key = parse_key(kubernetes.shadowq(releases[0], "keys", "create", "load", "--allow=*:*"))
     endpoints = {release: f"http://{release}-sqs.{DOMAIN}:9324" for release in releases}
     tls = f"{plain},links.advertise=dns,links.tlsSecret=late"
     assert "pre-upgrade" in kubernetes.helm("upgrade", releases[0], tls, "completeWaitSeconds=1", fails=True)
@@ -196,11 +196,11 @@ def test_a_store_moves_to_postgresql_and_back(kubernetes: Kubernetes, tmp_path: 
     with PostgresServer(enter=kubernetes.enter_network) as server:
         server.accept_tls(kubernetes.folder)
         kubernetes.add_secret("moved", f"--from-file={server.password_file}")
-        url = f"nodes.postgres.url=postgresql://shadowq@{GATEWAY}/{server.new_database()}"
+        url = f"nodes.postgres.url=postgresql://shadowq@{GATEWAY}/{server.new_database()}?sslmode=require"
         values = (url, "managers.replicas=1,nodes.postgres.secret=moved,nodes.settings.store-bytes-max=1GiB")
         kubernetes.helm("install", release, "managers.replicas=1")
         wait_for_processes(kubernetes, release, VERSION, 2)
-        key = parse_key(kubernetes.shadowq(release, "keys", "create", "admin"))
+        key = parse_key(kubernetes.shadowq(release, "keys", "create", "load", "--allow=*:*"))
         endpoints = {release: f"http://{release}-sqs.{DOMAIN}:9324"}
         with under_load(tmp_path / "history.jsonl", endpoints, key, enter=kubernetes.enter, allowed=NO_QUORUM):
             for way in ("to-postgresql", "to-embedded"):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import re
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -15,17 +16,17 @@ from distribution_manager.config import ManagerConfig
 from shadow_nodes.config import NodeSettings
 from shadowq.settings import add_settings
 from tests.conformance.clients.conftest import Clients, run
-from tests.deployment.chart.conftest import CHART, need, set_options
+from tests.deployment.chart.conftest import CHART, REQUIRED, need, set_options
 
 pytestmark = pytest.mark.chart
 
 MONITORED = "prometheus.serviceMonitor.enabled=true,networkPolicy.monitoring[0].ipBlock.cidr=10.9.0.0/16"
 SCALED = f"{MONITORED},prometheus.url=http://p:9090,managers.autoscaling.enabled=true,nodes.autoscaling.enabled=true"
-POSTGRES = "nodes.postgres.url=postgresql://shadowq@db:5432/node_$(POD_INDEX),nodes.postgres.secret=db"
+POSTGRES = "nodes.postgres.url=postgresql://shadowq@db:5432/node_$(POD_INDEX)?sslmode=require,nodes.postgres.secret=db"
 EVERYTHING = (
     SCALED,
     "grpc.enabled=true,websocket.enabled=true,rolesSecret=i",
-    "backups.bucket=s3://a/b,backups.keySecret=f,backups.credentialsSecret=g,backups.serviceAccountName=h",
+    "backups.bucket=s3://a/b,backups.placeRegion=one,backups.keySecret=f,backups.credentialsSecret=g,backups.serviceAccountName=h",
     "snapshots.enabled=true,endpoint.behindTlsProxy=true,nodes.volume.storageClassName=fast",
     "console.enabled=true,console.tlsSecret=f,console.urls[0]=https://a,networkPolicy.console[0].ipBlock.cidr=10.8.0.0/24",
     "links.advertise=dns,links.tlsSecret=a,endpoint.tlsSecret=b,etcd.tlsSecret=c,etcd.user=d,etcd.passwordSecret=e",
@@ -130,6 +131,30 @@ def test_a_front_end_is_reachable_only_if_enabled(enabled: tuple[str, ...]) -> N
         ] == [name in enabled] * 4
 
 
+def test_each_protection_is_given_or_declined() -> None:
+    names = ["link-tls", "endpoint-tls", "etcd-tls", "encryption-at-rest", "backups"]
+    bare = f"--set={REQUIRED},nodes.keySecret="
+    assert re.findall(r"add (\S+) to decline", helm("template", CHART, bare).stderr) == names
+    declined = json.dumps(render(bare, f"--set-json=decline={json.dumps(names)}"))
+    assert not re.search("tls-|encryption-key-file|backup", declined)
+    items = render(*set_options(*EVERYTHING))
+    assert "--encryption-key-file=/etc/shadowq/node-key/key" in container(items["StatefulSet/node"])["args"]
+    assert "node-key" not in json.dumps([item for name, item in items.items() if name != "StatefulSet/node"])
+
+
+def test_one_region_makes_the_backups_and_all_watch_their_age() -> None:
+    shared = "backups.bucket=s3://a/b,backups.keySecret=c,backups.placeRegion=two,backups.keepDaily=0"
+    here, *others = (
+        render(*set_options(values))
+        for values in (f"{shared},backups.region=one", f"{shared},backups.region=two", "backups.region=two")
+    )
+    options = container(here["CronJob/backup"]["spec"]["jobTemplate"])["args"]
+    assert options[:3] == ["backup", "run", "s3://a/b"]
+    assert {"--place-region=two", "--every-s=0", "--keep-daily=1"} <= set(options)
+    assert not [items for items in others if "CronJob/backup" in items]
+    assert all("--backup-age-max-s=3600" in container(one["Deployment/manager"])["args"] for one in (here, *others))
+
+
 def test_no_clients_does_not_mean_everybody() -> None:
     policy = render(*set_options(), "--set-json=networkPolicy.clients=[]")["NetworkPolicy/manager"]
     assert [rule["ports"] for rule in policy["spec"]["ingress"]] == [[{"port": 9424}]]
@@ -156,6 +181,11 @@ def test_no_clients_does_not_mean_everybody() -> None:
         ("nodes.postgres.move=to-embedded", "it needs nodes.postgres.url"),
         ("nodes.postgres.url=postgresql://a:b@c/d", "it must have no password"),
         ("nodes.postgres.url=postgresql://c/d,nodes.replicas=2", "a database of its own"),
+        ("nodes.postgres.url=postgresql://c/d", "decline TLS with sslmode=disable"),
+        ("nodes.postgres.url=postgresql://c/d?sslmode=prefer", "add sslmode=verify-full"),
+        ("decline={tls}", "decline"),
+        ("decline={encryption-at-rest}", "it has encryption-at-rest, but you give nodes.keySecret"),
+        ("backups.region=one", "or add backups to decline"),
         (f"{POSTGRES},snapshots.enabled=true", "such nodes have no messages on their volumes"),
     ],
 )

@@ -177,6 +177,9 @@ readinessProbe:
 - --region={{ .Values.region }}
 - --cluster={{ .Values.cluster }}
 - --data=/var/lib/shadowq/node
+{{- if .Values.nodes.keySecret }}
+- --encryption-key-file=/etc/shadowq/node-key/key
+{{- end }}
 {{- end }}
 
 {{/* Takes nodes.postgres. */}}

@@ -1,6 +1,6 @@
 {{- /* A backup has the queues of all regions. One with warnings fails the Job, too, and nothing is pruned then. */}}
 {{- $backups := .Values.backups }}
-{{- if or $backups.bucket $backups.claim }}
+{{- if and (or $backups.bucket $backups.claim) (eq ($backups.region | default .Values.region) .Values.region) }}
 {{- $this := list . "backup" }}
 {{- $secrets := dict "links" .Values.links.tlsSecret "backup" $backups.keySecret }}
 apiVersion: batch/v1
@@ -22,24 +22,23 @@ spec:
           {{- with $backups.serviceAccountName }}
           serviceAccountName: {{ quote . }}
           {{- end }}
-          {{- range $action, $kind := dict "create" "initContainers" "prune" "containers" }}
-          {{ $kind }}:
-            - name: {{ $action }}
+          containers:
+            - name: backup
               {{- include "shadowq.container" $ | nindent 14 }}
               args:
                 - backup
-                - {{ $action }}
+                - run
                 - {{ $backups.bucket | default "/var/lib/shadowq/backups" | quote }}
                 - --key-file=/etc/shadowq/backup/key
                 {{- with $backups.s3Endpoint }}
                 - {{ print "--s3-endpoint=" . | quote }}
                 {{- end }}
-                {{- if eq $action "prune" }}
+                {{- with $backups.placeRegion }}
+                - {{ print "--place-region=" . | quote }}
+                {{- end }}
+                - --every-s=0
                 - --keep-last={{ int $backups.keepLast }}
-                {{- with int $backups.keepDaily }}
-                - --keep-daily={{ . }}
-                {{- end }}
-                {{- end }}
+                - --keep-daily={{ max 1 $backups.keepDaily }}
               env:
                 {{- include "shadowq.adminEnv" $ | nindent 16 }}
                 {{- if ne $.Values.links.tlsMode "allow" }}
@@ -54,7 +53,6 @@ spec:
                 {{- if $backups.claim }}
                 - {name: place, mountPath: /var/lib/shadowq}
                 {{- end }}
-          {{- end }}
           volumes:
             {{- include "shadowq.secretVolumes" (append $this $secrets) | nindent 12 }}
             {{- with $backups.claim }}

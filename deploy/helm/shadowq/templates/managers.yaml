@@ -54,6 +54,9 @@ spec:
             {{- if .Values.endpoint.behindTlsProxy }}
             - --behind-tls-proxy
             {{- end }}
+            {{- if not (has "backups" .Values.decline) }}
+            - --backup-age-max-s={{ .Values.backups.ageMaxSeconds | default 3600 | int }}
+            {{- end }}
             - --require-auth
             {{- if .Values.rolesSecret }}
             - --roles-file=/etc/shadowq/roles/roles.json

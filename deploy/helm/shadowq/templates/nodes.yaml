@@ -1,7 +1,7 @@
 {{- /* A node keeps its name and its store. No two nodes of a region hold the same shard, so none waits for another. */}}
 {{- $this := list . "node" }}
 {{- $values := .Values.nodes }}
-{{- $secrets := dict "links" .Values.links.tlsSecret "postgres" $values.postgres.secret }}
+{{- $secrets := dict "links" .Values.links.tlsSecret "postgres" $values.postgres.secret "node-key" $values.keySecret }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {{- include "shadowq.metadata" $this | nindent 2 }}

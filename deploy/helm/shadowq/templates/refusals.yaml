@@ -50,6 +50,9 @@
 {{- if or $.Values.snapshots.enabled $.Values.nodes.autoscaling.enabled }}
 {{- fail "nodes.postgres.url: such nodes have no messages on their volumes; turn snapshots and nodes.autoscaling off" }}
 {{- end }}
+{{- if not (regexMatch "[?&]sslmode=(verify-full|verify-ca|require|disable)(&|$)" .) }}
+{{- fail "nodes.postgres.url: add sslmode=verify-full and sslrootcert, or decline TLS with sslmode=disable" }}
+{{- end }}
 {{- end }}
 
 {{- range $name, $values := dict "managers" .managers "nodes" .nodes }}
@@ -61,5 +64,25 @@
 {{- fail (print $name ".replicas: with autoscaling, 1 to autoscaling.maxReplicas are allowed") }}
 {{- end }}
 {{- end }}
+{{- end }}
+
+{{- /* Each protection is either given or declined. One message names all that are neither. */}}
+{{- $elsewhere := and .backups.region (ne .backups.region .region) }}
+{{- $open := list }}
+{{- range list
+  (list "link-tls" .links.tlsSecret "links.tlsSecret")
+  (list "endpoint-tls" (or .endpoint.tlsSecret .endpoint.behindTlsProxy) "endpoint.tlsSecret or endpoint.behindTlsProxy")
+  (list "etcd-tls" .etcd.tlsSecret "etcd.tlsSecret")
+  (list "encryption-at-rest" (or .nodes.keySecret (get .nodes.settings "encryption-key-file")) "nodes.keySecret")
+  (list "backups" (or .backups.bucket .backups.claim $elsewhere) "backups.bucket, backups.claim, or the backups.region of another release") }}
+{{- $declined := has (first .) $.Values.decline }}
+{{- if and $declined (index . 1) }}
+{{- fail (printf "decline: it has %s, but you give %s: remove one of them" (first .) (last .)) }}
+{{- else if not (or $declined (index . 1)) }}
+{{- $open = append $open (printf "give %s, or add %s to decline" (last .) (first .)) }}
+{{- end }}
+{{- end }}
+{{- if $open }}
+{{- fail (printf "this release would be unprotected; see \"Protections\" in deploy/helm/README.md:\n  %s" (join "\n  " $open)) }}
 {{- end }}
 {{- end }}
