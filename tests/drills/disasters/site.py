@@ -139,7 +139,8 @@ class Site:
 
     def start(self) -> None:
         (token,) = blocks_of("production.md")["Create an operator token"]
-        self.run("".join([*PAGE["Before you start"], *PAGE["Add machines"], token]))
+        (add,) = PAGE["Add machines"]
+        self.run("".join([*PAGE["Before you start"], add.replace("init .", "init . --no-backups"), token]))
         self.run("shadowq keys create shop --allow '*:orders*' --json > shop.json")
         self.wait_until_complete()
 
