@@ -13,6 +13,9 @@ module "cluster" {
   small                = var.small != null
   etcd_version         = var.etcd_version
   public_url           = var.endpoint == null ? "" : "https://${var.endpoint.name}"
+  decline              = var.decline
+  link_tls_mode        = var.link_tls_mode
+  backup_alarm_hours   = try(var.backups.alarm_hours, 2)
   secret_recovery_days = var.secret_recovery_days
 }
 

@@ -32,3 +32,8 @@ output "zone_id" {
   description = "The private DNS zone with the machines' names."
   value       = module.cluster.zone_id
 }
+
+output "backup_place" {
+  description = "Where the backups go, as s3://BUCKET/NAME; null if they are declined."
+  value       = module.first.backup_place
+}

@@ -45,7 +45,7 @@ variable "endpoint" {
 }
 
 variable "certificate_arns" {
-  description = "ACM certificates for HTTPS, in the order of the providers. Each is for NAME and *.NAME of the endpoint. Without them, the endpoints are plain HTTP on port 9324."
+  description = "ACM certificates for HTTPS, in the order of the providers. Each is for NAME and *.NAME of the endpoint. Plain HTTP on port 9324 needs endpoint-tls in decline."
   type        = list(string)
   default     = []
 }
@@ -127,16 +127,29 @@ variable "bridge" {
 }
 
 variable "backups" {
-  description = "Scheduled backups of the whole cluster to your S3 bucket. The secret holds the encryption key. The schedule is systemd's OnCalendar."
+  description = "Scheduled backups of the whole cluster. Without bucket or key_secret_arn, Terraform makes it. The schedule is systemd's OnCalendar. place_region: that of your bucket, or any; see docs/backup.md."
   type = object({
-    bucket         = string
-    key_secret_arn = string
+    bucket         = optional(string)
+    key_secret_arn = optional(string)
+    place_region   = optional(string)
     schedule       = optional(string, "*:0/15")
     keep_last      = optional(number, 96)
     keep_daily     = optional(number, 14)
     alarm_hours    = optional(number, 2)
   })
   default = null
+}
+
+variable "decline" {
+  description = "The protections that you do without: link-tls, endpoint-tls, public-endpoint-tls, encryption-at-rest, backups."
+  type        = set(string)
+  default     = []
+}
+
+variable "link_tls_mode" {
+  description = "To turn TLS between managers and nodes on in a running cluster, run `upgrade` with allow, then prefer, then require."
+  type        = string
+  default     = "require"
 }
 
 variable "snapshots_kept" {

@@ -53,7 +53,7 @@ def needs(script: str, keys: dict[str, str]) -> Iterator[Need]:
         via = {"kms:ViaService": f"secretsmanager.{region}.amazonaws.com", "kms:EncryptionContext:SecretARN": secret}
         return (Need(implied, keys[region], via) for implied in BY_THE_SERVICE[action])
 
-    secrets = re.findall(r"(?:^|\$\(|\|\| )secret ([a-z-]+)( \w)?", script, re.MULTILINE)
+    secrets = re.findall(r"(?:^ *|\$\(|\|\| )secret ([a-z-]+)( \w)?", script, re.MULTILINE)
     assert secrets
     for secret in filter(None, [*(arn(own, name) for name, _ in secrets), given.get("DATABASE_SECRET")]):
         yield Need(GET, secret, {})
@@ -65,7 +65,8 @@ def needs(script: str, keys: dict[str, str]) -> Iterator[Need]:
     for namespace in re.findall(r"--namespace (\w+)", script):
         yield Need(REPORT, "*", {"cloudwatch:namespace": namespace})
     if place := given.get("BACKUP_PLACE", "").replace("s3://", "arn:aws:s3:::"):
-        yield Need(GET, given["BACKUP_KEY"], {})
+        if given["BACKUP_KEY"]:
+            yield Need(GET, given["BACKUP_KEY"], {})
         for action in backup_actions():
             yield Need(action, place.partition("/")[0] if action == "s3:ListBucket" else f"{place}/object", {})
     for way, route in re.findall(r"--(from|to)-sqs (\S+)", given.get("BRIDGE_ROUTES", "")):

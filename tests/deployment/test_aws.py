@@ -70,7 +70,8 @@ class Deployment:
 
     def destroy(self, *options: str) -> None:
         """As terraform/README.md says."""
-        kept = re.findall(r".*(?:aws_ebs_volume|aws_kms_key).*", self.run("terraform", "state", "list"))
+        (pattern,) = re.findall(r"state list \| grep -E '(.+?)'", (ROOT / "terraform/README.md").read_text())
+        kept = re.findall(f".*(?:{pattern}).*", self.run("terraform", "state", "list"))
         self.run("terraform", "state", "rm", *kept)
         self.run("terraform", "destroy", *options)
         assert self.run("terraform", "state", "list") == ""
@@ -117,7 +118,7 @@ class Deployment:
         file = self._folder / "terraform.tfstate"
         state = json.loads(file.read_text())
         for resource in state["resources"]:
-            for instance in resource["instances"] if resource["name"] == "first_day" else ():
+            for instance in resource["instances"] if resource["name"].startswith("first_day") else ():
                 for name in ("input", "output"):
                     instance["attributes"][name]["value"] = "2020-01-01T00:00:00Z"
         file.write_text(json.dumps(state))
@@ -156,10 +157,21 @@ class Deployment:
 
     def status(self) -> dict[str, Any]:
         """Waits until the cluster is complete."""
-        self.write("secret", self.secret("link"))
-        address = self.instances()["manager-1.us-east-1.shadowq.internal"]["private_ip"]
-        options = [f"--manager={address}:9424", "--secret-file=secret", f"--wait-s={START_S}", "--json"]
-        return json.loads(self.run(sys.executable, "-m", "distribution_manager", "status", *options))
+        return json.loads(self.on_manager(f"status --wait-s={START_S} --json 2>/dev/null"))
+
+    def on_manager(self, command: str) -> str:
+        """A command of shadowq, with the options that terraform/README.md names."""
+        options = "--manager 127.0.0.1:9424 --secret-file secret --tls-ca link-ca.crt --tls-cert link.crt"
+        instance = self.instances()["manager-1.us-east-1.shadowq.internal"]["id"]
+        return self.on_machine(
+            instance, f"cd /etc/shadowq; /opt/shadowq/bin/shadowq {command} {options} --tls-key link.key"
+        )
+
+    def back_up(self, machine: str) -> None:
+        """By the unit that the timer starts, into the bucket that Terraform has made."""
+        assert self.on_machine(self.instances()[machine]["id"], "systemctl start shadowq-backup") == ""
+        (bucket,) = self.values("aws_s3_bucket")
+        assert self.aws(f"s3api list-objects-v2 --bucket={bucket['bucket']} --prefix=shadowq/backups/")["Contents"]
 
 
 @pytest.fixture
@@ -243,7 +255,7 @@ def options_for(version: str) -> list[str]:
 
 @pytest.mark.parametrize("deployment", ["existing-vpcs"], indirect=True)
 def test_existing_vpcs_keep_their_volumes(deployment: Deployment) -> None:
-    """Four regions with all defaults, in their default VPCs."""
+    """Four regions with all defaults but plain HTTP, in their default VPCs."""
     networks = {}
     for region in ("eu-west-1", "eu-central-1", "eu-north-1", "eu-west-3"):
         subnets = deployment.aws(f"ec2 describe-subnets --region={region}")["Subnets"]
@@ -251,6 +263,8 @@ def test_existing_vpcs_keep_their_volumes(deployment: Deployment) -> None:
         networks[region] = {"vpc_id": subnets[0]["VpcId"], "subnet_ids": ids, "cidr": f"10.{len(networks)}.0.0/16"}
     deployment.write("terraform.tfvars.json", json.dumps({"networks": networks}))
     options = options_for(VERSION)
+    assert "or add endpoint-tls to decline" in deployment.refused(*options)
+    options.append('-var=decline=["endpoint-tls"]')
     deployment.run("terraform", "apply", *options)
     instances = deployment.instances()
     assert len(instances) == 4 * 3 + 3
@@ -277,6 +291,9 @@ def test_existing_vpcs_keep_their_volumes(deployment: Deployment) -> None:
     assert len(volumes) == 2
     key = deployment.aws(f"kms describe-key --region=eu-west-1 --key-id={volumes[0]['KmsKeyId']}")
     assert key["KeyMetadata"]["KeyState"] == "Enabled"
+    kept = {one["Name"] for one in deployment.aws("secretsmanager list-secrets --region=eu-west-1")["SecretList"]}
+    assert kept >= {"shadowq/node-key", "shadowq/backup-key", "shadowq/encryption"}
+    assert len(deployment.aws("s3api list-buckets")["Buckets"]) == 1
 
 
 @pytest.mark.usefixtures("wheels")
@@ -290,8 +307,8 @@ def test_apply_upgrade_destroy(deployment: Deployment) -> None:
 
     # no secret is in the state, which has the user data, too
     state = deployment.run("terraform", "state", "pull") + "".join(map(boot_script, before.values()))
-    secrets = [deployment.secret(name).strip() for name in ("link", "encryption")]
-    secrets += [deployment.secret(name).splitlines()[2] for name in ("authority", "etcd-client")]
+    secrets = [deployment.secret(name).strip() for name in ("link", "encryption", "node-key")]
+    secrets += [deployment.secret(name).splitlines()[2] for name in ("authority", "etcd-client", "link-authority")]
     secrets += parse_key(deployment.secret("access-key"))
     assert not [secret for secret in secrets if secret in state]
 
@@ -382,6 +399,62 @@ def test_a_region_with_a_name_moves_from_aurora_and_back(deployment: Deployment,
         deployment.destroy(*options, used)
 
 
+@pytest.mark.usefixtures("wheels")
+def test_a_region_is_protected_unasked(deployment: Deployment) -> None:
+    deployment.write("main.tf", Path(__file__).with_name("aurora.tf").read_text())
+    deployment.run("terraform", "get")
+    options = [*options_for(VERSION), "-parallelism=50"]
+    deployment.run("terraform", "apply", *options)
+    wait_for(lambda: deployment.secret("access-key"), START_S, "the first access key")
+    encrypted = r"node-1.*only this key is loaded"
+    wait_for(lambda: re.search(encrypted, deployment.on_manager("encryption")), START_S, "an encrypted store")
+    deployment.back_up("manager-1.us-east-1.shadowq.internal")
+    node = deployment.instances()["node-1.us-east-1.shadowq.internal"]
+    assert "node-1" in deployment.on_machine(node["id"], "/usr/local/bin/shadowq-complete")
+    deployment.run("curl", "--silent", "--fail", f"http://{node['private_ip']}:7600/metrics", fails=True)
+    deployment.check_roles()
+    deployment.override("cluster", decline=["link-tls"])
+    assert "take these steps backwards" in deployment.refused(*options)
+
+
+@pytest.mark.usefixtures("wheels")
+def test_declined_protections_are_turned_on_after_the_first_day(deployment: Deployment) -> None:
+    """The node has the only replica, so the message can be nowhere else."""
+    deployment.write("main.tf", Path(__file__).with_name("aurora.tf").read_text())
+    deployment.run("terraform", "get")
+    options = [*options_for(VERSION), "-parallelism=50"]
+    deployment.override("cluster", decline=["link-tls", "encryption-at-rest", "backups"])
+    deployment.run("terraform", "apply", *options)
+    assert deployment.values("aws_s3_bucket") == []
+    key = parse_key(wait_for(lambda: deployment.secret("access-key"), START_S, "the first access key"))
+    manager = "manager-1.us-east-1.shadowq.internal"
+
+    def sqs(*command: str) -> str:
+        endpoint = f"--endpoint-url=http://{deployment.instances()[manager]['private_ip']}:9324"
+        signed = ["env", f"AWS_ACCESS_KEY_ID={key[0]}", f"AWS_SECRET_ACCESS_KEY={key[1]}"]
+        return deployment.run(*signed, "aws", "sqs", endpoint, *command)
+
+    def complete() -> str:
+        return deployment.on_machine(deployment.instances()[manager]["id"], "/usr/local/bin/shadowq-complete")
+
+    wait_for(lambda: "node-1" in complete(), START_S, "the node in the cluster")
+    queue = "--queue-url=" + json.loads(sqs("create-queue", "--queue-name=orders"))["QueueUrl"]
+    sqs("send-message", queue, "--message-body=sent in plain text")
+
+    deployment.end_first_day()
+    for skipping, mode in (("prefer", "allow"), ("require", "prefer"), ("", "require")):
+        if skipping:
+            deployment.override("cluster", link_tls_mode=skipping)
+            assert "To turn TLS on, run `upgrade`" in deployment.refused(*options)
+        deployment.override("cluster", link_tls_mode=mode)
+        assert "machines to replace: 2 of 3" in deployment.run(sys.executable, "../../upgrade", *options)
+    deployment.check_roles()
+    encrypted = r"node-1.*only this key is loaded"
+    wait_for(lambda: re.search(encrypted, deployment.on_manager("encryption")), START_S, "an encrypted store")
+    deployment.back_up(manager)
+    assert "sent in plain text" in sqs("receive-message", queue, "--wait-time-seconds=20")
+
+
 def test_a_manager_with_all_extras_backs_up_by_its_timer(deployment: Deployment, wheels: Path) -> None:
     pip("wheel", "-w", wheels, "--constraint", CONSTRAINTS, f"{wheels / wheel_name(VERSION)}[drill,forecast,kafka]")
     add_untested_release(wheels, "boto3")
@@ -424,10 +497,14 @@ def test_a_manager_with_all_extras_backs_up_by_its_timer(deployment: Deployment,
 
 
 def test_the_example_has_one_name_and_roles_that_suffice_with_every_switch(deployment: Deployment) -> None:
+    deployment.override("shadowq", internal=False, decline=["endpoint-tls"])
+    assert "or add public-endpoint-tls to decline" in deployment.refused(*options_for(VERSION))
+    deployment.override("shadowq", managers=1)
+    deployment.give_name()
+    assert "need release 0.5 or newer" in deployment.refused(*options_for("0.4.0"))
     assert "ShadowQ is not on PyPI" in deployment.refused("-no-color", "-var=package=shadowq")
     as_in_0_2 = deployment.run("terraform", "plan", "-no-color", "-var=package=shadowq==0.2.0")
     assert "ShadowQ is not on PyPI" in " ".join(as_in_0_2.split())
-    deployment.give_name()
     urls = [f"https://sqs.{region}.amazonaws.com/123456789012/orders" for region in REGIONS]
     deployment.override(
         "shadowq",

@@ -63,6 +63,9 @@ def test_upgrade_and_a_lost_disk_fail_no_call(deployment: Deployment, tmp_path: 
     assert arm["ami"] != x86["ami"]
     status = json.loads(deployment.on_machine(x86["id"], "env -i HOME=/root /opt/shadowq/bin/shadowq status --json"))
     assert [process["version"] for process in status["managers"] + status["nodes"]] == [NEXT_VERSION] * 6
+    deployment.back_up("host.us-east-1.shadowq.internal")
+    deployment.destroy(*options)
+    assert deployment.secret("authority"), "it has the key of the volumes that are kept"
 
 
 @small
@@ -73,6 +76,8 @@ def test_inputs_that_cannot_work_fail_the_plan(deployment: Deployment) -> None:
         ({"small": {"instance_type": "t2.medium"}}, "Choose a Nitro type"),
         ({"cidrs": ["10.1.0.0/16", "10.2.0.0/16", "10.3.0.0/24"]}, "/16 to /20"),
         ({"grpc": True}, "cannot be combined with grpc"),
+        ({"decline": ["link-tls"]}, "cannot be combined with decline"),
+        ({"decline": ["backups"], "backups": {}}, "Remove one of them"),
     ):
         deployment.override("shadowq", **inputs)
         assert message in deployment.refused(*options_for(VERSION))
@@ -85,7 +90,7 @@ def test_a_cluster_of_release_0_3_plans_no_replacement(deployment: Deployment, t
     options = options_for(VERSION)
 
     def planned() -> set[tuple[str, str]]:
-        deployment.run("terraform", "plan", "-refresh=false", "-out=plan", options[-1])
+        deployment.run("terraform", "plan", "-refresh=false", "-out=plan", *options[2:])
         changes = json.loads(deployment.run("terraform", "show", "-json", "plan"))["resource_changes"]
         return {(one["address"], action) for one in changes for action in one["change"]["actions"]}
 
@@ -96,6 +101,13 @@ def test_a_cluster_of_release_0_3_plans_no_replacement(deployment: Deployment, t
         ignore=shutil.ignore_patterns(".*", "*.tfstate*"),
         dirs_exist_ok=True,
     )
-    assert [address for address, action in planned() if action in {"create", "delete"}] == []
+    assert "or add endpoint-tls to decline" in deployment.refused(*options)
+    options.append('-var=decline=["endpoint-tls"]')
+    assert "To turn TLS on, run `upgrade`" in deployment.refused(*options)
+    options.append("-var=link_tls_mode=allow")
+    changes = planned()
+    assert [address for address, action in changes if action == "delete"] == []
+    assert [one for one in changes if re.search(r"aws_instance\.|aws_ebs_volume", one[0]) and one[1] != "no-op"] == []
     deployment.override("shadowq", small={})
+    options = options[:-2]
     assert "prevent_destroy" in deployment.refused(*options)

@@ -75,6 +75,11 @@ output "access_key_secret" {
   value       = module.shadowq.access_key_secret
 }
 
+output "backup_place" {
+  description = "Where the backups go."
+  value       = module.shadowq.backup_place
+}
+
 output "instance_ids" {
   description = "Region -> machine -> instance, for aws ssm start-session --target."
   value       = module.shadowq.instance_ids

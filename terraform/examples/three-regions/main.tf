@@ -26,9 +26,21 @@ provider "aws" {
 }
 
 variable "endpoint" {
-  description = "The DNS name that clients use, and its public Route 53 zone. Without it, clients do not fail over."
+  description = "The DNS name that clients use, and its public Route 53 zone. Without it, decline needs endpoint-tls, and clients do not fail over."
   type        = object({ name = string, zone_id = string })
   default     = null
+}
+
+variable "decline" {
+  description = "The protections that you do without: link-tls, endpoint-tls, public-endpoint-tls, encryption-at-rest, backups."
+  type        = set(string)
+  default     = []
+}
+
+variable "link_tls_mode" {
+  description = "To turn TLS between managers and nodes on in a running cluster, run `upgrade` with allow, then prefer, then require."
+  type        = string
+  default     = "require"
 }
 
 module "certificate_first" {
@@ -62,6 +74,8 @@ module "shadowq" {
   providers = { aws.first = aws.first, aws.second = aws.second, aws.third = aws.third }
 
   package          = var.package
+  decline          = var.decline
+  link_tls_mode    = var.link_tls_mode
   endpoint         = var.endpoint
   certificate_arns = concat(module.certificate_first[*].arn, module.certificate_second[*].arn, module.certificate_third[*].arn)
 }
@@ -79,6 +93,11 @@ output "endpoints" {
 output "access_key_secret" {
   description = "Name of the secret with the first access key."
   value       = module.shadowq.access_key_secret
+}
+
+output "backup_place" {
+  description = "Where the backups go."
+  value       = module.shadowq.backup_place
 }
 
 output "instance_ids" {

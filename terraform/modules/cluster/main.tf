@@ -11,12 +11,18 @@ locals {
     encryption = "encrypts the clients' access keys in etcd"
     authority  = "signs the certificates for etcd"
     access-key = "the first access key for SQS clients"
+    backup-key = "encrypts the backups, unless they have a key of yours"
     }, var.small ? {
     authority = "signs all certificates, and encrypts messages at rest"
     ca        = "the certificate that SQS clients trust"
     } : {
-    etcd-client = "the certificate that managers show to etcd"
+    etcd-client    = "the certificate that managers show to etcd"
+    link-authority = "signs the certificates of managers and nodes"
+    node-key       = "encrypts messages at rest"
   })
+
+  # secret -> the protection that it is for
+  optional_secrets = { link-authority = "link-tls", node-key = "encryption-at-rest", backup-key = "backups" }
 }
 
 module "fixed" {
@@ -31,6 +37,16 @@ module "fixed" {
 # Until this time, machines may write the secrets. Replace this resource to give them another day.
 resource "terraform_data" "first_day" {
   input = timeadd(timestamp(), "24h")
+
+  lifecycle {
+    ignore_changes = [input]
+  }
+}
+
+# A protection may be turned on in a running cluster, so its secret has a first day of its own.
+resource "terraform_data" "first_day_of" {
+  for_each = toset([for secret, protection in local.optional_secrets : secret if !contains(var.decline, protection)])
+  input    = timeadd(timestamp(), "24h")
 
   lifecycle {
     ignore_changes = [input]
@@ -84,5 +100,10 @@ resource "aws_secretsmanager_secret" "this" {
       region     = replica.value
       kms_key_id = var.kms_key_arns[replica.value]
     }
+  }
+
+  # Without them, the volumes, snapshots and backups that are kept could not be read.
+  lifecycle {
+    prevent_destroy = true
   }
 }

@@ -9,8 +9,12 @@ output "settings" {
     package      = var.package
     etcd_version = var.etcd_version
     public_url   = var.public_url
+    decline      = var.decline
+    link_tls     = contains(var.decline, "link-tls") ? "off" : var.link_tls_mode
 
-    secrets_writable_until = terraform_data.first_day.output
+    backup_age_max_s                = contains(var.decline, "backups") ? 0 : 3600 * var.backup_alarm_hours
+    secrets_writable_until          = terraform_data.first_day.output
+    optional_secrets_writable_until = { for secret, day in terraform_data.first_day_of : secret => day.output }
   }
 }
 

@@ -43,6 +43,11 @@ variable "package" {
     condition     = can(regex("^(shadowq==[0-9][^'* ]*|[^' ]+\\.whl([?#][^' ]*)?)$", var.package))
     error_message = "package: give the URL of a release's wheel. ShadowQ is not on PyPI, so a name could install somebody else's code."
   }
+
+  validation {
+    condition     = !can(regex("shadowq-0\\.[0-4]\\.[^/]*\\.whl", var.package))
+    error_message = "package: these modules need release 0.5 or newer. For an older one, use the modules of that release."
+  }
 }
 
 variable "etcd_version" {
@@ -61,6 +66,34 @@ variable "public_url" {
   description = "Base of all queue URLs. Default: the request's Host header."
   type        = string
   default     = ""
+}
+
+variable "decline" {
+  description = "The protections that you do without: link-tls, endpoint-tls, public-endpoint-tls, encryption-at-rest, backups."
+  type        = set(string)
+  default     = []
+
+  validation {
+    condition     = length(setsubtract(var.decline, ["link-tls", "endpoint-tls", "public-endpoint-tls", "encryption-at-rest", "backups"])) == 0
+    error_message = "decline: link-tls, endpoint-tls, public-endpoint-tls, encryption-at-rest and backups are allowed."
+  }
+}
+
+variable "link_tls_mode" {
+  description = "To turn TLS between managers and nodes on in a running cluster, run `upgrade` with allow, then prefer, then require."
+  type        = string
+  default     = "require"
+
+  validation {
+    condition     = contains(["allow", "prefer", "require"], var.link_tls_mode)
+    error_message = "link_tls_mode: allow, prefer and require are allowed. To do without TLS, add link-tls to decline."
+  }
+}
+
+variable "backup_alarm_hours" {
+  description = "The managers report a last good backup that is older, to `shadowq doctor` and Prometheus."
+  type        = number
+  default     = 2
 }
 
 variable "secret_recovery_days" {

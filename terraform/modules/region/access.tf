@@ -1,5 +1,5 @@
 # What machines may do: be reached by Session Manager, report their health, and read the secrets of their kind.
-# They may write secrets only on the cluster's first day.
+# They may write a secret only on its first day.
 
 locals {
   secrets = { for kind, names in local.secrets_by_kind : kind => names if(kind == "host") == local.is_small }
@@ -8,6 +8,15 @@ locals {
     manager = { makes = ["link", "encryption", "access-key"], reads = ["etcd-client"] }
     node    = { makes = [], reads = ["link"] }
     etcd    = { makes = ["authority", "etcd-client"], reads = [] }
+  }
+
+  # kind -> the secrets of protections that are not declined. Whoever needs one may make it.
+  optional_secrets = {
+    for kind, names in { host = [], manager = ["link-authority"], node = ["link-authority", "node-key"], etcd = [] } :
+    kind => setintersection(
+      concat(names, local.backs_up && kind == local.backup_kind ? ["backup-key"] : []),
+      keys(var.cluster.optional_secrets_writable_until),
+    )
   }
 
   # takes a region and a secret
@@ -34,7 +43,7 @@ data "aws_iam_policy_document" "machine" {
   # The first machine that needs a secret makes it, in the home region. The others read their region's copy.
   statement {
     actions   = ["secretsmanager:GetSecretValue"]
-    resources = formatlist(local.secret_arn, local.region, concat(each.value.makes, each.value.reads))
+    resources = formatlist(local.secret_arn, local.region, concat(each.value.makes, each.value.reads, tolist(local.optional_secrets[each.key])))
   }
 
   dynamic "statement" {
@@ -50,6 +59,19 @@ data "aws_iam_policy_document" "machine" {
     }
   }
 
+  dynamic "statement" {
+    for_each = local.optional_secrets[each.key]
+    content {
+      actions   = ["secretsmanager:PutSecretValue"]
+      resources = [format(local.secret_arn, var.cluster.home, statement.value)]
+      condition {
+        test     = "DateLessThan"
+        variable = "aws:CurrentTime"
+        values   = [var.cluster.optional_secrets_writable_until[statement.value]]
+      }
+    }
+  }
+
   # AWS's policy for Session Manager allows reading every parameter of the account.
   statement {
     effect    = "Deny"
@@ -59,7 +81,7 @@ data "aws_iam_policy_document" "machine" {
 
   # Secrets Manager writes replicas with the rights of whoever puts the value, and needs Encrypt for their keys.
   statement {
-    actions   = concat(["kms:Decrypt"], length(each.value.makes) > 0 ? ["kms:GenerateDataKey", "kms:Encrypt"] : [])
+    actions   = concat(["kms:Decrypt"], length(each.value.makes) + length(local.optional_secrets[each.key]) > 0 ? ["kms:GenerateDataKey", "kms:Encrypt"] : [])
     resources = ["*"]
     condition {
       test     = "StringLike"

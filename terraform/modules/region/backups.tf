@@ -1,13 +1,27 @@
 # Backups of the whole cluster, by a timer on this region's first manager.
-# The bucket and the key are not made here: they have to outlive the cluster.
+# The bucket and the key outlive the cluster, whether they are the user's or are made here.
 
 locals {
+  backup_defaults = {
+    bucket         = null
+    key_secret_arn = null
+    place_region   = null
+    schedule       = "*:0/15"
+    keep_last      = 96
+    keep_daily     = 14
+    alarm_hours    = var.cluster.backup_age_max_s / 3600
+  }
+  backs_up    = !contains(var.cluster.decline, "backups") && (var.backups != null || local.region == var.cluster.home)
+  backup_kind = local.is_small ? "host" : "manager"
+
   # machine -> var.backups
-  backups = var.backups == null ? {} : { manager-1 = var.backups }
+  backups = { for machine in local.backs_up ? [local.is_small ? "host" : "manager-1"] : [] : machine => merge(local.backup_defaults, var.backups) }
+  buckets = { for machine, backups in local.backups : machine => backups.bucket == null ? aws_s3_bucket.backups[0].bucket : backups.bucket }
 
   backup_settings = {
     for machine, backups in local.backups : machine => {
-      BACKUP_PLACE    = "s3://${backups.bucket}/${var.cluster.name}"
+      BACKUP_PLACE    = "s3://${local.buckets[machine]}/${var.cluster.name}"
+      BACKUP_REGION   = backups.place_region != null ? backups.place_region : backups.bucket == null ? local.region : ""
       BACKUP_KEY      = backups.key_secret_arn
       BACKUP_KEEP     = "--keep-last ${backups.keep_last} --keep-daily ${backups.keep_daily}"
       BACKUP_SCHEDULE = backups.schedule
@@ -17,29 +31,42 @@ locals {
   }
 }
 
+# S3 encrypts a new bucket, and blocks public access to it.
+resource "aws_s3_bucket" "backups" {
+  count         = local.backs_up && try(var.backups.bucket, null) == null ? 1 : 0
+  bucket_prefix = "${var.cluster.name}-backups-"
+
+  lifecycle {
+    prevent_destroy = true
+  }
+}
+
 data "aws_iam_policy_document" "backups" {
   for_each = local.backups
 
-  statement {
-    actions   = ["secretsmanager:GetSecretValue"]
-    resources = [each.value.key_secret_arn]
+  dynamic "statement" {
+    for_each = each.value.key_secret_arn[*]
+    content {
+      actions   = ["secretsmanager:GetSecretValue"]
+      resources = [statement.value]
+    }
   }
 
   # Not only for the prefix: S3 would then answer AccessDenied for an object that is missing.
   statement {
     actions   = ["s3:ListBucket"]
-    resources = ["arn:${data.aws_partition.current.partition}:s3:::${each.value.bucket}"]
+    resources = ["arn:${data.aws_partition.current.partition}:s3:::${local.buckets[each.key]}"]
   }
 
   statement {
     actions   = ["s3:GetObject", "s3:PutObject", "s3:DeleteObject"]
-    resources = ["arn:${data.aws_partition.current.partition}:s3:::${each.value.bucket}/${var.cluster.name}/*"]
+    resources = ["arn:${data.aws_partition.current.partition}:s3:::${local.buckets[each.key]}/${var.cluster.name}/*"]
   }
 }
 
 resource "aws_iam_role_policy" "backups" {
   for_each = local.backups
-  role     = aws_iam_role.this["manager"].id
+  role     = aws_iam_role.this[local.backup_kind].id
   policy   = data.aws_iam_policy_document.backups[each.key].json
 }
 

@@ -5,6 +5,9 @@ locals {
   port       = var.certificate_arn == null ? 9324 : 443
   ssl_policy = var.certificate_arn == null ? null : "ELBSecurityPolicy-TLS13-1-2-2021-06"
   url        = local.is_small ? "https://${local.hosts[local.region]}:9324" : var.certificate_arn == null ? "http://${aws_lb.clients[0].dns_name}:9324" : "https://${var.endpoint == null ? aws_lb.clients[0].dns_name : "${local.region}.${var.endpoint.name}"}"
+
+  # To decline TLS in a private network is not to decline it on the internet.
+  tls_protection = var.internal ? "endpoint-tls" : "public-endpoint-tls"
 }
 
 resource "aws_security_group" "endpoint" {
@@ -91,6 +94,10 @@ resource "aws_lb_listener" "clients" {
   }
 
   lifecycle {
+    precondition {
+      condition     = var.certificate_arn != null || contains(var.cluster.decline, local.tls_protection)
+      error_message = "endpoint: ${local.region} would serve messages by plain HTTP. Give endpoint and certificate_arns (certificate_arn of modules/region), or add ${local.tls_protection} to decline."
+    }
     precondition {
       condition     = var.certificate_arn == null || var.cluster.public_url != ""
       error_message = "certificate_arns: give endpoint, too (or public_url of modules/cluster). No certificate is valid for the load balancer's own name."

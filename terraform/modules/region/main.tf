@@ -33,23 +33,32 @@ locals {
   }
   settings = {
     manager = {
-      PACKAGE    = var.cluster.package
-      ETCD       = join(",", local.etcd)
-      MANAGERS   = local.managers
-      PUBLIC_URL = var.cluster.public_url
-      BEHIND_TLS = var.certificate_arn == null ? "" : "yes"
-      ENDPOINT   = var.certificate_arn != null && var.endpoint == null ? var.cluster.public_url : local.url
-      ROLES      = var.roles == null ? "" : base64encode(var.roles)
-      GRPC       = var.grpc ? "yes" : ""
-      CONSOLES   = join(",", local.console_urls)
+      PACKAGE          = var.cluster.package
+      ETCD             = join(",", local.etcd)
+      MANAGERS         = local.managers
+      PUBLIC_URL       = var.cluster.public_url
+      BEHIND_TLS       = var.certificate_arn == null ? "" : "yes"
+      ENDPOINT         = var.certificate_arn != null && var.endpoint == null ? var.cluster.public_url : local.url
+      ROLES            = var.roles == null ? "" : base64encode(var.roles)
+      GRPC             = var.grpc ? "yes" : ""
+      CONSOLES         = join(",", local.console_urls)
+      LINK_TLS         = var.cluster.link_tls
+      BACKUP_AGE_MAX_S = var.cluster.backup_age_max_s
     }
     host = {
-      PACKAGE      = var.cluster.package
-      ETCD_VERSION = var.cluster.etcd_version
-      HOSTS        = join(" ", [for region, host in local.hosts : "${region}=${host}"])
-      MANAGERS     = join(",", formatlist("%s:9424", values(local.hosts)))
+      PACKAGE          = var.cluster.package
+      ETCD_VERSION     = var.cluster.etcd_version
+      HOSTS            = join(" ", [for region, host in local.hosts : "${region}=${host}"])
+      MANAGERS         = join(",", formatlist("%s:9424", values(local.hosts)))
+      BACKUP_AGE_MAX_S = var.cluster.backup_age_max_s
     }
-    node = { PACKAGE = var.cluster.package, MANAGERS = local.managers, STORE = local.store }
+    node = {
+      PACKAGE  = var.cluster.package
+      MANAGERS = local.managers
+      STORE    = local.store
+      LINK_TLS = var.cluster.link_tls
+      ENCRYPTS = contains(var.cluster.decline, "encryption-at-rest") ? "" : "yes"
+    }
     etcd = { ETCD_VERSION = var.cluster.etcd_version, ETCD = join(",", local.etcd) }
   }
   # machine -> further boot script -> the extra that it needs
@@ -93,14 +102,14 @@ module "machine" {
       UNIT  = local.is_small ? "" : file("${local.units}/shadowq-${each.value.kind}.service")
       FIRST = contains(["manager-1", "host"], each.key) && local.region == var.cluster.home ? "yes" : "" # makes the first access key
     },
-    each.value.kind == "manager" ? { EXTRAS = join(",", setunion(var.extras, values(local.additions[each.key]))) } : {},
+    contains(["manager", "host"], each.value.kind) ? { EXTRAS = join(",", setunion(var.extras, values(local.additions[each.key]))) } : {},
     lookup(local.database_settings, each.key, {}),
     lookup(local.backup_settings, each.key, {}),
     lookup(local.bridge_settings, each.key, {}),
   )
   # A variable for the architecture would change the script of existing machines, and `upgrade` would replace them.
   scripts = [
-    for part in concat(["common", each.value.kind], keys(local.additions[each.key])) :
+    for part in concat(["common"], contains(["manager", "node"], each.value.kind) ? ["links"] : [], [each.value.kind], keys(local.additions[each.key])) :
     replace(file("${local.scripts}/${part}.sh"), "linux-amd64", "linux-${local.architecture.etcd}")
   ]
 }

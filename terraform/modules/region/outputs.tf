@@ -13,6 +13,11 @@ output "instance_ids" {
   value       = { for name, machine in module.machine : name => machine.instance_id }
 }
 
+output "backup_place" {
+  description = "Where this region's backups go; null if it makes none."
+  value       = one(values(local.backup_settings)[*].BACKUP_PLACE)
+}
+
 output "name" {
   description = "The region."
   value       = local.region

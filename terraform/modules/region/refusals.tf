@@ -20,9 +20,44 @@ data "aws_instances" "nodes_on_aurora" {
   instance_state_names = ["pending", "running", "stopping", "stopped"]
 }
 
+locals {
+  # A machine has links only with those whose mode is its own, or next to it.
+  link_modes = ["off", "allow", "prefer", "require"]
+  far_modes  = [for n, mode in local.link_modes : mode if abs(n - index(local.link_modes, var.cluster.link_tls)) > 1]
+}
+
+# The machines of release 0.5 and earlier have no TLS, and no tag Links: they are in "all" and not in "tagged".
+data "aws_instances" "linked" {
+  for_each             = { all = [], tagged = [local.link_modes], far = [local.far_modes] }
+  instance_state_names = ["pending", "running"]
+
+  filter {
+    name   = "tag:Name"
+    values = formatlist("%s-*.${local.region}.${var.cluster.domain}", ["manager", "node"])
+  }
+
+  dynamic "filter" {
+    for_each = each.value
+    content {
+      name   = "tag:Links"
+      values = filter.value
+    }
+  }
+}
+
 # Not as conditions of the data sources: Terraform would then read them only while it applies.
 resource "terraform_data" "refusals" {
   lifecycle {
+    precondition {
+      condition = length(data.aws_instances.linked["far"].ids) == 0 && (
+        !contains(local.far_modes, "off") || length(data.aws_instances.linked["all"].ids) == length(data.aws_instances.linked["tagged"].ids)
+      )
+      error_message = "link_tls_mode: a new machine could not reach those that run in ${local.region}. To turn TLS on, run `upgrade` with link_tls_mode = \"allow\", then \"prefer\", then \"require\". To turn it off, take these steps backwards. A cluster without TLS stays so with link-tls in decline."
+    }
+    precondition {
+      condition     = var.backups == null || !contains(var.cluster.decline, "backups")
+      error_message = "decline: it has backups, but you give the input backups. Remove one of them."
+    }
     precondition {
       condition     = length(data.aws_instances.running_nodes.ids) <= var.nodes
       error_message = "nodes: ${local.region} runs ${length(data.aws_instances.running_nodes.ids)}, which may hold messages. Before you lower it to ${var.nodes}, evacuate, stop and forget the last ones: see \"Remove a node\" in terraform/README.md."

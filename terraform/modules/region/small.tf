@@ -9,14 +9,15 @@ locals {
   not_for_small = [
     for name, is_set in {
       aurora           = var.aurora != null
-      backups          = var.backups != null
       bridge           = var.bridge != null
       certificate_arns = var.certificate_arn != null
       console          = var.console != null
+      decline          = length(setsubtract(var.cluster.decline, ["backups"])) > 0
       endpoint         = var.endpoint != null
       extras           = length(var.extras) > 0
       grpc             = var.grpc
       internal         = !var.internal
+      link_tls_mode    = contains(["allow", "prefer"], var.cluster.link_tls)
       roles            = var.roles != null
     } : name if is_set
   ]

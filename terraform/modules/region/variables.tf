@@ -9,8 +9,12 @@ variable "cluster" {
     package      = string
     etcd_version = string
     public_url   = string
+    decline      = set(string)
+    link_tls     = string
 
-    secrets_writable_until = string
+    backup_age_max_s                = number
+    secrets_writable_until          = string
+    optional_secrets_writable_until = map(string)
   })
 }
 
@@ -46,7 +50,7 @@ variable "internal" {
 }
 
 variable "certificate_arn" {
-  description = "ACM certificate for HTTPS on port 443. Without it, the endpoint is plain HTTP on port 9324."
+  description = "ACM certificate for HTTPS on port 443. Plain HTTP on port 9324 needs endpoint-tls in decline of modules/cluster."
   type        = string
   default     = null
 }
@@ -152,8 +156,8 @@ variable "roles" {
   default     = null
 
   validation {
-    condition     = var.roles == null || can(jsondecode(var.roles).roles)
-    error_message = "roles: give the JSON text of a roles file, as in file(\"roles.json\")."
+    condition     = var.roles == null || can([for role in jsondecode(var.roles).roles : role.grants])
+    error_message = "roles: give the JSON text of a roles file, as in file(\"roles.json\"). Each role needs grants: see docs/roles.md."
   }
 }
 
@@ -197,10 +201,11 @@ variable "bridge" {
 }
 
 variable "backups" {
-  description = "Scheduled backups of the whole cluster to your S3 bucket. The secret holds the encryption key. The schedule is systemd's OnCalendar."
+  description = "Scheduled backups of the whole cluster. The cluster's first region makes them even without this input. Without bucket or key_secret_arn, Terraform makes it. The schedule is systemd's OnCalendar. place_region: that of your bucket, or any; see docs/backup.md."
   type = object({
-    bucket         = string
-    key_secret_arn = string
+    bucket         = optional(string)
+    key_secret_arn = optional(string)
+    place_region   = optional(string)
     schedule       = optional(string, "*:0/15")
     keep_last      = optional(number, 96)
     keep_daily     = optional(number, 14)
@@ -209,8 +214,13 @@ variable "backups" {
   default = null
 
   validation {
-    condition     = var.backups == null ? true : can(regex("^[a-z0-9.-]+$", var.backups.bucket)) && startswith(var.backups.key_secret_arn, "arn:")
+    condition     = var.backups == null ? true : (var.backups.bucket == null || can(regex("^[a-z0-9.-]+$", var.backups.bucket))) && (var.backups.key_secret_arn == null || can(regex("^arn:", var.backups.key_secret_arn)))
     error_message = "backups: give the bucket's name without s3://, and the secret's whole ARN."
+  }
+
+  validation {
+    condition     = try(var.backups.place_region, null) == null || can(regex("^[a-z0-9-]+$", var.backups.place_region))
+    error_message = "backups.place_region: give the bucket's region, such as eu-west-1, or any."
   }
 
   validation {

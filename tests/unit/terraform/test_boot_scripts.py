@@ -22,7 +22,9 @@ SETTINGS_BYTES = 8_192
 """Room for the variables that Terraform adds, such as roles and routes."""
 
 
-@pytest.mark.parametrize("parts", [["manager", "backup", "bridge"], ["node"], ["etcd"], ["host"]], ids="+".join)
+@pytest.mark.parametrize(
+    "parts", [["links", "manager", "backup", "bridge"], ["links", "node"], ["etcd"], ["host", "backup"]], ids="+".join
+)
 def test_user_data(parts: list[str]) -> None:
     script = "".join((BOOT / f"{part}.sh").read_text() for part in ["common", *parts])
     unit = "".join(file.read_text() for part in parts for file in ROOT.glob(f"deploy/systemd/shadowq-{part}.*"))

@@ -1,14 +1,18 @@
-# After manager.sh, on the machine that makes the backups. It reports each good one to CloudWatch.
-until aws secretsmanager get-secret-value --region "$(cut -d: -f4 <<<"$BACKUP_KEY")" --secret-id "$BACKUP_KEY" \
+# After manager.sh or host.sh, on the machine that makes the backups. It reports each good one to CloudWatch.
+[ -n "$BACKUP_KEY" ] || secret backup-key openssl rand -hex 32 >/etc/shadowq/backup.key
+[ -z "$BACKUP_KEY" ] || until aws secretsmanager get-secret-value --region "$(cut -d: -f4 <<<"$BACKUP_KEY")" --secret-id "$BACKUP_KEY" \
   --query SecretString --output text >/etc/shadowq/backup.key; do
   sleep 5
 done
+[[ $(shadowq backup run --help) == *--place-region* ]] || BACKUP_REGION= # release 0.5 backs up all queues anywhere
 cat >/etc/shadowq/backup.env <<EOF
 SHADOWQ_MANAGER=$MANAGERS
 SHADOWQ_SECRET_FILE=/etc/shadowq/secret
+$TLS_ENV
 AWS_DEFAULT_REGION=$REGION
 PLACE=$BACKUP_PLACE
 KEEP=$BACKUP_KEEP
+OPTIONS=${BACKUP_REGION:+--place-region $BACKUP_REGION}
 EOF
 chown shadowq: /etc/shadowq/backup.key
 umask 022

@@ -2,6 +2,7 @@
 cat >/etc/shadowq/bridge.env <<EOF
 SHADOWQ_MANAGER=$MANAGERS
 SHADOWQ_SECRET_FILE=/etc/shadowq/secret
+$TLS_ENV
 OPTIONS=$BRIDGE_ROUTES --metrics 0.0.0.0:9624
 EOF
 echo "$BRIDGE_UNIT" >/etc/systemd/system/shadowq-bridge.service

@@ -2,11 +2,12 @@
 export HOME=/root
 data_volume
 install_etcd
-install_shadowq
+install_shadowq ${EXTRAS:+"shadowq[$EXTRAS]"}
 mkdir -p /root/shadowq-live
 cd /root/shadowq-live
 
-init() { shadowq init "$1" $HOSTS --no-dns-check --days 7300 >/dev/null; }
+# Terraform schedules the backups itself: see backup.sh.
+init() { shadowq init "$1" $HOSTS --no-dns-check --days 7300 --no-backups >/dev/null; }
 new_authorities() {
   XDG_CONFIG_HOME=/run/first/config init /run/first && tar -C /run/first -cz {ca,etcd-ca}.{crt,key} node-key | base64 --wrap 0
 }
@@ -15,6 +16,7 @@ secret encryption openssl rand -hex 32 >encryption
 secret authority new_authorities | base64 --decode | tar -xz
 secret ca cat ca.crt >/dev/null
 printf 'cluster = "%s"\nhealth-listen = "127.0.0.1:9425"\n' "$CLUSTER" >manager.toml
+echo "backup-age-max-s = $BACKUP_AGE_MAX_S" >>manager.toml
 printf 'cluster = "%s"\nhealth-listen = "127.0.0.1:7601"\n' "$CLUSTER" >node.toml
 init . # with its secrets in place, it counts as an existing cluster, whose console and gRPC stay off
 mv "hosts/$NAME" host
@@ -28,8 +30,11 @@ retry host/install.sh $step
 host/install.sh wait || true # this machine reports its health even if another is down
 
 UNIT=$(cat host/shadowq-manager.service)
-MANAGERS+=" --tls-ca $PWD/ca.crt --tls-cert $PWD/me.crt --tls-key $PWD/me.key"
-serve manager "--fail-early http://127.0.0.1:9425/readyz --output /dev/null http://127.0.0.1:7601/readyz"
+TLS_ENV=$(printf 'SHADOWQ_LINK_TLS_%s\n' CA=/etc/shadowq/ca.crt CERT=/etc/shadowq/host.crt KEY=/etc/shadowq/host.key)
+MANAGERS="$MANAGERS --tls-ca $PWD/ca.crt --tls-cert $PWD/me.crt --tls-key $PWD/me.key" \
+  serve manager "--fail-early http://127.0.0.1:9425/readyz --output /dev/null http://127.0.0.1:7601/readyz"
 sed -i "1a $PWD/host/install.sh wait || exit" /usr/local/bin/shadowq-complete # which asks etcd, too
 
-[ -z "$FIRST" ] || secret access-key shadowq keys create admin >/dev/null
+# Release 0.5 gives full access without an option for it.
+[[ $(shadowq keys create --help) == *--full-access* ]] && access=--full-access || access=
+[ -z "$FIRST" ] || secret access-key shadowq keys create admin $access >/dev/null

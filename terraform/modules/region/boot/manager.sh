@@ -18,6 +18,13 @@ etcd-key = "/etc/shadowq/etcd.key"
 secret-file = "/etc/shadowq/secret"
 key-encryption-file = "/etc/shadowq/encryption"
 require-auth = true
+backup-age-max-s = $BACKUP_AGE_MAX_S
+EOF
+[ "$LINK_TLS" = off ] || cat >>/etc/shadowq/manager.toml <<EOF
+link-tls-ca = "$link-ca.crt"
+link-tls-cert = "$link.crt"
+link-tls-key = "$link.key"
+link-tls-mode = "$LINK_TLS"
 EOF
 [ -z "$PUBLIC_URL" ] || echo "public-url = \"$PUBLIC_URL\"" >>/etc/shadowq/manager.toml
 [ -z "$BEHIND_TLS" ] || echo "behind-tls-proxy = true" >>/etc/shadowq/manager.toml
@@ -32,7 +39,9 @@ if [ -n "$ROLES" ]; then
   base64 --decode <<<"$ROLES" >/etc/shadowq/roles.json
   echo 'roles-file = "/etc/shadowq/roles.json"' >>/etc/shadowq/manager.toml
 fi
-serve manager http://127.0.0.1:9425/readyz
+MANAGERS="$MANAGERS $TLS_OPTIONS" serve manager http://127.0.0.1:9425/readyz
 
-create_access_key() { shadowq keys create admin --manager 127.0.0.1:9424 --secret-file /etc/shadowq/secret; }
+# Release 0.5 gives full access without an option for it.
+[[ $(shadowq keys create --help) == *--full-access* ]] && access=--full-access || access=
+create_access_key() { shadowq keys create admin $access --manager 127.0.0.1:9424 --secret-file /etc/shadowq/secret $TLS_OPTIONS; }
 [ -z "$FIRST" ] || secret access-key create_access_key >/dev/null

@@ -52,6 +52,17 @@ health-listen = "127.0.0.1:7601"
 join = "$MANAGERS"
 secret-file = "/etc/shadowq/secret"
 EOF
+[ "$LINK_TLS" = off ] || cat >>/etc/shadowq/node.toml <<EOF
+tls-ca = "$link-ca.crt"
+tls-client-ca = "$link-ca.crt"
+tls-cert = "$link.crt"
+tls-key = "$link.key"
+tls-mode = "$LINK_TLS"
+EOF
+if [ -n "$ENCRYPTS" ]; then
+  secret node-key openssl rand -hex 32 >/etc/shadowq/node-key
+  echo 'encryption-key-file = "/etc/shadowq/node-key"' >>/etc/shadowq/node.toml
+fi
 if [ "$STORE" = aurora ]; then
   reach_aurora
   [ ! -f $data/store.db ] || move_store to-postgresql
@@ -60,4 +71,4 @@ elif [ -f $data/in-postgresql ]; then
   reach_aurora
   move_store to-embedded
 fi
-serve node http://127.0.0.1:7601/readyz
+MANAGERS="$MANAGERS $TLS_OPTIONS" serve node http://127.0.0.1:7601/readyz
