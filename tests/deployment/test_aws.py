@@ -201,7 +201,7 @@ def deployment(request: pytest.FixtureRequest, pytestconfig: pytest.Config, tmp_
     installed = []
     if "wheels" in request.fixturenames:
         wheels = request.getfixturevalue("wheels")
-        pip("wheel", "--wheel-dir", wheels, "--constraint", CONSTRAINTS, f"{wheels / wheel_name(VERSION)}[postgres]")
+        pip("wheel", "--wheel-dir", wheels, "--constraint", CONSTRAINTS, f"{wheels / wheel_name(VERSION)}[postgres,s3]")
         add_untested_release(wheels, "msgspec")
         installed = [str(wheels), packages, str(binaries)]
     with (tmp_path / "aws.log").open("wb") as log:
