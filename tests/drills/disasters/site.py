@@ -140,7 +140,7 @@ class Site:
     def start(self) -> None:
         (token,) = blocks_of("production.md")["Create an operator token"]
         (add,) = PAGE["Add machines"]
-        self.run("".join([*PAGE["Before you start"], add.replace("init .", "init . --no-backups"), token]))
+        self.run("".join([*PAGE["Before you start"], add.replace("\n", " --no-backups\n", 1), token]))
         self.run("shadowq keys create shop --allow '*:orders*' --json > shop.json")
         self.wait_until_complete()
 
