@@ -39,8 +39,8 @@ def test_a_bad_url_is_refused_without_its_secret(text: str) -> None:
 
 
 def test_a_prefix_lies_within_another_only_on_request() -> None:
-    assert queues_at("shadowq://k:hush@a/shop.eu").name_for("celery") == "shop-eu-celery"
-    assert queues_at("shadowq://k:hush@a/shop.eu").name_for("celery") == "shop-eu-celery"
+    assert queues_at("shadowq://k:hush@a/shop+eu").name_for("celery") == "shop-eu-celery"
+    assert queues_at("shadowq://a/shop-eu").name_for("celery") == "shop-eu-celery"
 
 
 def test_names_that_sqs_forbids_stay_apart(url: str) -> None:
