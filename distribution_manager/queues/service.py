@@ -379,10 +379,10 @@ class QueueService(MessageCalls):
         delivers = is_topic(queue.name) or self._cluster.version >= versions.KEPT_COPIES
         needs_quorum = delivers and (is_topic(queue.name) or COPY_TO in queue.attributes)
         tolerated = () if needs_quorum else (NoQuorumError,)
-        for shard in queue.live_shards if delivers else ():
-            if needs_quorum or not self.driver.is_unavailable(shard):
-                with suppress(*tolerated):
-                    await self._await_outbox(queue, shard)
+        recorded = [one for one in queue.live_shards if delivers and one in self._directory.shards]
+        asked = [one for one in recorded if needs_quorum or not self.driver.is_unavailable(one)]
+        with suppress(*tolerated):
+            await together(self._await_outbox(queue, shard) for shard in asked)
         with suppress(*tolerated):
             await self._seal(queue, principal, delivers=delivers)
         now_ms = self.driver.now().clock_ms

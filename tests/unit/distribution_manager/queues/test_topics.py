@@ -232,3 +232,19 @@ async def test_a_queue_is_not_deleted_while_its_copies_wait_and_a_purge_keeps_th
     await queues.execute(source, source.home, Send([Content("later")]), ASKER[0])
     await queues.delete_queue(source, ASKER[0])
     assert (site.held("audit"), await queues.find_queue("orders")) == (["kept", "later"], None)
+
+
+async def test_a_deletion_looks_at_all_recorded_shards_at_once(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A shard whose record a restored etcd has lost may never answer."""
+    queues, asked, all_asked = site.manager.queues, [], asyncio.Barrier(2)
+    queue = await queues.create_queue("wide", {"Shards": "3"}, {})
+    del site.manager.core.directory.shards[queue.shard(2)]
+
+    async def await_outbox(_: object, shard: str) -> None:
+        asked.append(shard)
+        await all_asked.wait()
+
+    monkeypatch.setattr(queues, "_await_outbox", await_outbox)
+    monkeypatch.setattr(site.manager, "is_unavailable", lambda _: False)
+    await asyncio.wait_for(queues.delete_queue(queue, ASKER[0]), 5)
+    assert asked == [queue.home, queue.shard(1)]
