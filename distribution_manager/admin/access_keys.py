@@ -70,6 +70,8 @@ class AccessKeysApi:
         record = convert(decode_json(call.body, object), AccessKeyRecord, "the key")
         check_record(record)
         check_explicit(record.grants)
+        # A revocation tells keys of the same id apart by this time.
+        record = msgspec.structs.replace(record, created_ms=record.created_ms or self.driver.now().clock_ms)
         if self.driver.cluster.version < versions.TOPICS and any(one.topics is not None for one in record.grants):
             raise RefusalError(409, "grants cannot name topics yet: run shadowq upgrade --finish first")
         name, secret = record.access_key_id, record.secret

@@ -18,8 +18,10 @@ from distribution_manager.admin.access_keys import AccessKeysApi
 from distribution_manager.admin.route_dispatch import add_routes
 from distribution_manager.core.cluster.records import AccessKeyRecord, encode_record
 from distribution_manager.core.cluster.transactions import Put, Transaction
+from distribution_manager.core.metadata.revocations import names_against
 from shadowq.admin import routes
 from shadowq.client.admin import AdminClient, ClusterError
+from shadowq.protocol import versions
 from shadowq.text.terminal import FAILED
 from shadowq_tools import cli
 from tests.unit.distribution_manager.memory_manager import MemoryManager, start_memory_manager
@@ -61,6 +63,17 @@ async def test_a_request_can_be_repeated(manager: MemoryManager, address: str) -
         await asyncio.to_thread(client.create_access_key, KEY | {"secret": SECRET[::-1]})
     record = manager.core.directory.access_keys["AKIA1"]
     assert (record.secret, CIPHER.open("AKIA1", record.sealed)) == ("", SECRET)
+
+
+async def test_a_revocation_does_not_cover_a_later_key_of_the_same_id(manager: MemoryManager, address: str) -> None:
+    client, directory = AdminClient([f"http://{address}"]), manager.core.directory
+    manager.core.env.version = versions.NEWEST
+    await asyncio.to_thread(client.create_access_key, KEY)
+    assert await asyncio.to_thread(cli.main, ["keys", "revoke", "AKIA1", "--manager", address]) == 0
+    manager.now_ms += 1
+    await asyncio.to_thread(client.create_access_key, KEY | {"secret": SECRET[::-1]})
+    (revoked,) = directory.revoked
+    assert revoked not in names_against("keys/AKIA1", directory.access_keys["AKIA1"])
 
 
 @pytest.mark.parametrize(
