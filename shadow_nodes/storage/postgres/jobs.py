@@ -8,6 +8,7 @@ Invariant: the node depends on nothing of this.
 from __future__ import annotations
 
 from shadow_nodes.core.machine.checkpoints.rows import Kind, decode_header, queue_name
+from shadow_nodes.core.machine.pauses import horizon_ms
 from shadow_nodes.storage.postgres.connection import Statement
 from shadowq.protocol.answers import DECODING_ERRORS
 
@@ -23,7 +24,10 @@ def describe(space: int, kind: int, values: dict[int, bytes]) -> list[Statement]
         name = queue_name(header.queue)
     except (*DECODING_ERRORS, ValueError):
         return [forget(space)]
-    times = header.unix_offset_ms, header.now_ms, header.settings.retention_ms
+    kept_ms = header.settings.retention_ms
+    if header.pauses:  # The view leaves out older messages, and pauses do not count.
+        kept_ms = header.now_ms - horizon_ms(header.pauses, header.now_ms, kept_ms)
+    times = header.unix_offset_ms, header.now_ms, kept_ms
     tail = header.tail.passed[0], header.tail.rest[0]
     return [forget(space), (PUT_HEADER, (space, name, header.purged_below, *times, *tail))]
 

@@ -8,8 +8,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from shadow_nodes.core.machine import pauses
+from shadow_nodes.core.machine import Kind, pauses
 from shadow_nodes.core.machine.backlog import memory_window
+from shadow_nodes.storage.postgres import jobs
 from shadowq.protocol.commands import (
     NO_END_MS,
     Accept,
@@ -157,3 +158,17 @@ def test_many_pauses_take_bounded_room_and_shorten_no_period() -> None:
         assert RETENTION_MS <= pauses.age_ms(every, horizon_ms, at_ms) < 1.1 * RETENTION_MS
         assert pauses.expiry_ms(kept, horizon_ms, RETENTION_MS) <= at_ms
         assert pauses.expiry_ms(kept, horizon_ms + 1, RETENTION_MS) > at_ms
+
+
+@pytest.mark.parametrize("resumed_ms", [None, HOUR_MS])
+def test_the_sql_view_does_not_count_a_pause(resumed_ms: int | None) -> None:
+    shard = filled(1)
+    pause(shard)
+    shard.now += PAUSE_MS
+    if resumed_ms:
+        pause(shard, None)
+        shard.now += resumed_ms
+    shard.do(Tick())
+    shard.checkpoint()
+    _, (_, values) = jobs.describe(1, Kind.HEADER, {0: shard.store.read(Kind.HEADER, 0)})
+    assert shard.now < START_MS + values[5] < 1 << 63
