@@ -19,13 +19,13 @@ from distribution_manager.queues.shard_calls import batched, together
 from shadowq.protocol import versions
 from shadowq.protocol.commands import Content
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX, RETRY_WINDOW_MS
-from shadowq.protocol.tasks import NO_OPTIONS, Phase, Status
+from shadowq.protocol.tasks import EXPORTED, NO_OPTIONS, TAKEN_ELSEWHERE, Phase, Status
 
 RETENTION = "MessageRetentionPeriod"
 RUN_MS_MIN = 30_000
 """Of a task's retention period, so much must be left when the delay of a dependency ends."""
 
-_FAILED = frozenset({Phase.DEAD_LETTERED, Phase.EXPIRED, Phase.CANCELLED, Phase.DROPPED})
+_FAILED = frozenset({Phase.DEAD_LETTERED, Phase.EXPIRED, Phase.CANCELLED, Phase.DROPPED, Phase.MOVED})
 
 Reference = tuple[str, str]
 """(id or name, group)"""
@@ -76,7 +76,8 @@ class Dependencies:
                 f"for those of its own queue and group, until {STATUS_RETENTION} after their end."
             )
         drops_unasked = "RedrivePolicy" not in queue.attributes and "OnFailedDependency" not in queue.attributes
-        if other.phase in _FAILED and drops_unasked and not self.is_retry:  # a first attempt may have stored it
+        has_failed = other.phase in _FAILED and other.reason not in (EXPORTED, TAKEN_ELSEWHERE)
+        if has_failed and drops_unasked and not self.is_retry:  # a first attempt may have stored it
             return (
                 f"Task {name} has ended as {other.phase.text}, so this one would be dropped. Give queue {queue.name} a "
                 "RedrivePolicy, or set its OnFailedDependency."

@@ -245,6 +245,8 @@ class Status(Value, frozen=True):
 
 EXPORTED = "the Kafka bridge"
 """The reason of a task that has moved to a topic. Since version 4."""
+TAKEN_ELSEWHERE = "a bridge or a migration"
+"""The reason of a task that has moved to another system. Its dependents wait for an operator. Since version 4."""
 
 
 def releases_dependents(status: Status) -> bool:

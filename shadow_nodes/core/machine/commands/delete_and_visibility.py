@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from shadow_nodes.core.machine.backlog.message import Delivery
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.tasks import bridge_loans, completion, dequeue, enqueue
+from shadow_nodes.core.machine.tasks import completion, dequeue, enqueue
 from shadow_nodes.core.machine.tasks.task_index import Task
 from shadowq.protocol import versions
 from shadowq.protocol.commands import ChangeVisibility, Delete, Items, Refusal
 from shadowq.protocol.limits import VISIBILITY_TIMEOUT_MAX_MS
-from shadowq.protocol.tasks import Phase
+from shadowq.protocol.tasks import TAKEN_ELSEWHERE, Phase
 
 
 def delete(state: State, command: Delete) -> Items | None:
@@ -38,7 +38,7 @@ def delete(state: State, command: Delete) -> Items | None:
                 outcome = Refusal.HANDLE_EXPIRED
                 refused = True
             elif type(message) is Task and (key, number) in command.loans:
-                completion.end(state, message, Phase.MOVED, bridge_loans.REASON)
+                completion.end(state, message, Phase.MOVED, TAKEN_ELSEWHERE)
             elif type(message) is Task:
                 completion.end(
                     state, message, Phase.DONE, result=command.results[len(outcomes)] if command.results else ""

@@ -10,9 +10,8 @@ from __future__ import annotations
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks.task_index import Task
 from shadowq.protocol import versions
-from shadowq.protocol.tasks import BORROWER, Loan, Phase, Status
+from shadowq.protocol.tasks import BORROWER, TAKEN_ELSEWHERE, Loan, Phase, Status
 
-REASON = "a bridge or a migration"
 KEY_OF_LEFT_TASK = 0
 """No task has it, so nothing ends the wait for it."""
 
@@ -35,4 +34,4 @@ def loan_of(state: State, task: Task) -> Loan:
 
 
 def has_left(status: Status) -> bool:
-    return status.phase is Phase.MOVED and status.reason == REASON
+    return status.phase is Phase.MOVED and status.reason == TAKEN_ELSEWHERE
