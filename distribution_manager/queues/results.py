@@ -6,6 +6,7 @@ import enum
 
 import msgspec
 
+from shadowq import v1
 from shadowq.protocol.commands import Content, Refusal
 from shadowq.protocol.tasks import Loan
 
@@ -37,7 +38,7 @@ class RefusalReason(enum.Enum):
         "attribute, or while it had StatusRetentionSeconds, and forgets them that long after their end."
     )
     NOT_WAITING = "Only a message that waits can be cancelled. This one is in flight, or has ended."
-    CANCELLED = "The task has been cancelled."
+    CANCELLED = v1.CANCELLED
     ADOPTING = "The queue is indexing its messages. With millions of them, that takes minutes."
     OUTBOX_FULL = (
         "Too many messages of this queue are on their way to other queues, which are slow, full or unreachable. Try "

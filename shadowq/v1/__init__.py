@@ -48,5 +48,8 @@ DECLARATIONS = "Declarations"
 """The queue attribute by which workers tell old code from new: shadowq/worker/queue_declarations.py."""
 FUNCTIONS_BYTES_MAX = 4_096
 
+CANCELLED = "The task has been cancelled."
+"""With this message of an ABORTED answer, heartbeats still keep the task's place until its handler has stopped."""
+
 NO_RESULT = "shadowq.no-result: "
 """The stored result of a task that has succeeded begins so if its own could not be stored. No JSON begins so."""

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from itertools import islice
 
 from shadowq.client.leases import Lease, LeaseTable, report_timeout_s
-from shadowq.v1 import HEARTBEAT_S_MAX, HEARTBEATS_PER_LEASE, MESSAGE_BYTES_MAX, TEXT_BYTES_MAX
+from shadowq.v1 import CANCELLED, HEARTBEAT_S_MAX, HEARTBEATS_PER_LEASE, MESSAGE_BYTES_MAX, TEXT_BYTES_MAX
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.worker.older_clusters import within_older_limits
 
@@ -27,7 +27,6 @@ class AnswerCode(enum.IntEnum):
     OK = 0
     INVALID_ARGUMENT = 3
     RESOURCE_EXHAUSTED = 8
-    FAILED_PRECONDITION = 9
     INTERNAL = 13
     UNAVAILABLE = 14
 
@@ -92,7 +91,7 @@ class Reports(LeaseTable[TaskLease]):
         if answer.code == AnswerCode.INVALID_ARGUMENT and lease.outcome and self._sent[lease][0] is lease.outcome:
             lease.outcome = within_older_limits(lease.outcome, answer.message)
         # The lease of a cancelled task is renewed until its handler has stopped, so no other task takes its place.
-        is_cancelled = answer.code == AnswerCode.FAILED_PRECONDITION
+        is_cancelled = answer.message == CANCELLED
         self.answered(lease, refused=refused and not is_cancelled)
         if is_cancelled or (refused and lease.receipt not in self.held):
             on_lost, lease.on_lost = lease.on_lost, lambda _: None
