@@ -72,7 +72,7 @@ class _Delivery:
         self._targets_left = 0
         self._missing = self._instead = ""
         self._closed: QueueMetadata | None = None
-        """The target, if it exists, but may not have the run."""
+        """It is set if the target exists, but is closed to these messages."""
 
     def begin(self, run: list[OutboxMessage], unlisted: UnlistedQueues) -> None:
         parts: dict[tuple[str, bool], list[OutboxMessage]] = {}

@@ -128,7 +128,7 @@ class MessageCalls(QueueFinder):
         conditions: Mapping[str, str] = NO_CONDITIONS,
         invocation: Invocation = NO_INVOCATION,
         *,
-        asks_for_dependencies: bool = False,
+        checks_dependencies: bool = False,
     ) -> Later[SendOutcomes]:
         """One outcome for each message, in order: an invalid message fails alone.
 
@@ -136,11 +136,11 @@ class MessageCalls(QueueFinder):
         InvalidMessageError if the messages are too many or too large together, and OperationRefusedError.
         ``conditions``: for the permission to send to a message's reply queue. Raises AccessDeniedError.
         ``invocation``: a retry stores nothing that an earlier attempt has stored, and gets the outcomes of that.
-        ``asks_for_dependencies``: the front end has not checked that the queue knows them.
+        ``checks_dependencies``: the front end has not checked that the queue knows them.
         """
         errors = errors_of(queue, messages)
         if any(errors) or may_ask(messages) or (queue.shards > 1 and queue.fifo):
-            send = partial(self._sort_and_send, asks_for_dependencies=asks_for_dependencies)
+            send = partial(self._sort_and_send, checks_dependencies=checks_dependencies)
             return Later.of(send(queue, messages, errors, (principal, conditions), invocation))
         return self.send_checked(queue, messages, principal, invocation)
 
@@ -200,7 +200,7 @@ class MessageCalls(QueueFinder):
         asker: Asker,
         invocation: Invocation,
         *,
-        asks_for_dependencies: bool,
+        checks_dependencies: bool,
     ) -> SendOutcomes:
         """Some messages are invalid, or tasks, or belong to different shards."""
         principal, conditions = asker
@@ -209,7 +209,7 @@ class MessageCalls(QueueFinder):
             valid = await self._task_checks.messages(queue, messages, errors, asker)
             command = Submit if any(content.task for content in valid) else Send
         try:
-            if asks_for_dependencies:
+            if checks_dependencies:
                 await self._ask_for_dependencies(queue, valid, errors, principal)
             if any(errors):
                 valid = [message for message, error in zip(valid, errors, strict=True) if error is None]
@@ -220,7 +220,7 @@ class MessageCalls(QueueFinder):
                 whole = self._send_command(command, queue, valid, invocation)
                 sent = await self._send_valid(queue, whole, [error is not None for error in errors], principal)
         except NoSuchQueueError:
-            again = partial(self.send, asks_for_dependencies=asks_for_dependencies)
+            again = partial(self.send, checks_dependencies=checks_dependencies)
             return await again(await self.successor(queue), messages, principal, conditions, invocation)
         if len(sent) == len(messages):
             pairs = zip(sent, errors, strict=True)

@@ -435,7 +435,7 @@ class QueueService(MessageCalls):
 
         for _ in range(DELIVERY_LOOKS_MAX):
             home_is_empty = await is_empty(queue.home)
-            await further_are_empty(queue)  # at once: etcd may be down
+            await further_are_empty(queue)  # They are sealed before etcd is read, because it may be down.
             if home_is_empty and all(await further_are_empty(await self.read_again(queue))):  # no shard opens any more
                 return
             await asyncio.sleep(DELIVERY_WAIT_S)

@@ -333,11 +333,13 @@ class WorkStream:
         while True:
             await asyncio.sleep(DROP_INTERVAL_S)
             self._drop_lapsed()
-            for queue_id, version in self._versions.items():
-                if (
-                    queue := self._caller.gate.queues.driver.directory.queues.get(queue_id)
-                ) and queue.version != version:
-                    self._notice(queue)
+            self._notice_changes()
+
+    def _notice_changes(self) -> None:
+        queues = self._caller.gate.queues.driver.directory.queues
+        for queue_id, version in self._versions.items():
+            if queue_id in queues and queues[queue_id].version != version:
+                self._notice(queues[queue_id])
 
     def _notice(self, queue: QueueMetadata) -> None:
         self._versions[queue.queue_id] = queue.version

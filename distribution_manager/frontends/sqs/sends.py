@@ -59,7 +59,7 @@ def send_message(call: Call, queue: QueueMetadata, request: SendMessageRequest) 
 
 def _send(call: Call, queue: QueueMetadata, contents: list[Content], essence: str) -> Later[SendOutcomes]:
     invocation = call.invocation(essence)
-    return call.queues.send(queue, contents, call.principal, call.conditions, invocation, asks_for_dependencies=True)
+    return call.queues.send(queue, contents, call.principal, call.conditions, invocation, checks_dependencies=True)
 
 
 def _essence(prepared: Prepared) -> str:
