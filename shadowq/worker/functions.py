@@ -233,7 +233,7 @@ class Queue:
         But a call of the wrong type is more likely a bug.
         """
         is_early = _may_be_deploying(task) and not mismatch.is_of_type
-        if is_early or self._applied.is_outdated(await client.attributes(self.name)):
+        if is_early or self._applied.is_outdated(await client.attributes(self.name), str(task.metadata[FUNCTION])):
             raise NotHere(f"this worker does not understand a call on queue {self.name}: {mismatch}")
 
     async def _unknown(self, task: Task) -> None:

@@ -108,9 +108,10 @@ class Declaration:
         declared = [self.attributes, sorted(self.functions), self.shapes]
         return sha256(json.dumps(declared, sort_keys=True).encode()).hexdigest()[:12]
 
-    def is_outdated(self, attributes: dict[str, str]) -> bool:
-        """``attributes``: those that the queue has."""
-        return self._hash in names_in(attributes, DECLARATIONS)[:-1]
+    def is_outdated(self, attributes: dict[str, str], function: str = "") -> bool:
+        """``attributes``: those that the queue has. A ``function`` is not outdated by newer code that lacks it."""
+        record = Record.of(attributes)
+        return self._hash in record.history[:-1] and self._hash not in record.origins.get(function, ())
 
     async def submit(self, task: NewTask, client: Client) -> str:
         try:
@@ -159,7 +160,7 @@ class Declaration:
             newer = self._newer(record.history)
             doubted = record.removable(_functions_in(present) - self.functions)
             silent = set(record.called if now_s - roll_s >= ANSWER_S else ())
-            absent = (newer | doubted) & silent if newer <= silent else set()
+            absent = (doubted & silent) | (newer if newer <= silent else set())
             leads = bool(record.history) and record.history[-1] != self._hash and newer <= absent
             newer, doubted = newer - absent, doubted - absent
             # the other workers may have seen an open call later, and must get the time to draw their conclusions

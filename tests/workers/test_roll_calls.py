@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable
+from contextvars import ContextVar
 from pathlib import Path
 from typing import Any
 
@@ -13,9 +14,11 @@ import pytest
 from distribution_manager.frontends.grpc import work_stream
 from distribution_manager.queues.task_attribute_validation import TEXT_BYTES_MAX
 from shadowq import BlockingClient, Client, Worker
+from shadowq.v1 import DEPLOY_S_MAX
 from shadowq.worker import queue_declarations
 from shadowq.worker.dead_letters import redrive_in
 from shadowq.worker.queue_declarations import CALLED_FUNCTIONS_MAX, DECLARATIONS_MAX, SCHEDULE_PREFIX, Record
+from shadowq_dev.testing import ShadowQ
 from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("shadowq")]
@@ -131,6 +134,33 @@ async def test_a_module_that_is_only_not_imported_keeps_its_functions(
         await until(lambda: settings() == (None, "a,d"))
         await release("d").queues["q"].declare(client, force=True)
         assert settings() == (None, "d")
+
+
+async def test_a_function_is_removed_although_a_newer_worker_does_not_import_its_module(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    imported = ContextVar[str]("imported")
+    monkeypatch.setattr(queue_declarations, "_is_unimported", lambda module: module != imported.get())
+    imported.set("mails")
+    await release("a", module="mails").drain()
+    await release("a", "bad", module="mails").drain()
+    imported.set("reports")
+    async with running(release("b", module="reports")):
+        assert settings() == (None, "a,b,bad")
+        imported.set("mails")
+        async with running(release("a", module="mails")), asyncio.timeout(20 * ANSWER_S):
+            await until(lambda: settings() == (None, "a,b"))
+
+
+async def test_a_bad_call_does_not_wait_for_a_newer_worker_that_lacks_its_function(shadowq: ShadowQ) -> None:
+    worker = release("a", module="this")
+    await worker.drain()
+    await release("b").drain()
+    task = BlockingClient().submit("q", {"arguments": {"unknown": 1}}, metadata={"function": "a"})
+    assert await worker.drain() == []
+    shadowq.advance(DEPLOY_S_MAX + 1)
+    await worker.drain()
+    assert BlockingClient().status("q", task).state == "dead-lettered"
 
 
 def test_the_longest_record_fits() -> None:
