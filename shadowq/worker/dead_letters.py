@@ -51,7 +51,11 @@ async def keep_in_regions(client: Client, queue: str, present: dict[str, str], d
             await client.set_attributes(dead, AllowedRegions=allowed, **shadows)
     except ClientError as error:
         if error.code != "NOT_FOUND":
-            error.text = f"Queue {dead} needs the AllowedRegions of queue {queue}, which are {allowed}: {error.text}"
+            error.text = (
+                f"Queue {dead} needs the AllowedRegions of queue {queue}, which are {allowed}. To check that, each "
+                f"worker needs GetQueueAttributes on {dead}, even after --declare. To change it takes "
+                f"SetQueueAttributes. The cause: {error.text}"
+            )
             raise
 
 
