@@ -27,7 +27,7 @@ from shadowq.worker.channels import ClientError
 from shadowq.worker.client import Client, Counts
 from shadowq.worker.concurrency import STALLED_S, Held, Slots
 from shadowq.worker.current import TARGET, TASK
-from shadowq.worker.dead_letters import HANDLER_ATTEMPTS_MIN, protect, unprotected
+from shadowq.worker.dead_letters import HANDLER_ATTEMPTS_MAX, HANDLER_ATTEMPTS_MIN, protect, unprotected
 from shadowq.worker.functions import Queue
 from shadowq.worker.handler import Handler, Mismatch, NotHere
 from shadowq.worker.heartbeats import TaskLease
@@ -323,11 +323,18 @@ class Run:
                 return outcomes.snoozed(error.delay_s)
             if self._failures is not None:
                 self._failures.append(error)
+            if isinstance(error, Retry) and error.delay_s and self._runs_out_early(held.task):
+                return outcomes.snoozed(error.delay_s)
             is_last = not isinstance(error, Fail) and await self._is_last_attempt(handler, held.task)
             is_last |= not isinstance(error, Retry) and self._has_failed_for_long(held.task)
             return outcomes.failed(handler, held.task, error, is_last=is_last)
         finally:
             self._slots.release(held)
+
+    def _runs_out_early(self, task: Task) -> bool:
+        """The default policy must not end a polling task within its retention period, so its last attempts are kept."""
+        is_young = (task.offered_s or 0) < self._retried_s.get(task.queue, 0)
+        return is_young and task.attempt >= HANDLER_ATTEMPTS_MAX - HANDLER_ATTEMPTS_MIN
 
     def _has_failed_for_long(self, task: Task) -> bool:
         return task.attempt >= HANDLER_ATTEMPTS_MIN and 0 < self._retried_s.get(task.queue, 0) <= (task.offered_s or 0)

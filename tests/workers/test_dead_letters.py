@@ -11,6 +11,7 @@ import boto3
 import pytest
 
 from shadowq import Client, Fail, Retry, Task, Worker
+from shadowq.worker import dead_letters, run_and_shutdown
 from shadowq.worker.dead_letters import HANDLER_ATTEMPTS_MIN, keep_in_regions, redrive_in
 from shadowq_dev.testing import ShadowQ
 from tests.waiting import until
@@ -78,6 +79,22 @@ async def test_errors_are_retried_for_the_retention_period(
         shadowq.advance(1000)
         assert len(await worker.drain(client)) == 1
     assert (await client.status("mails", task)).state == state
+
+
+@pytest.mark.parametrize("queue", ["polls", "polls.fifo"])
+async def test_a_retry_outlasts_the_attempts_but_not_the_retention_period(
+    shadowq: ShadowQ, client: Client, monkeypatch: pytest.MonkeyPatch, queue: str
+) -> None:
+    for module in (dead_letters, run_and_shutdown):
+        monkeypatch.setattr(module, "HANDLER_ATTEMPTS_MAX", 7)
+    await client.create_queue(queue, MessageRetentionPeriod=950)
+    worker, runs = raising(Retry(60), queue), 0
+    await client.submit(queue, "x", group="g", unique_key="k")
+    while await worker.drain(client):
+        runs += 1
+        shadowq.advance(100)
+    assert runs == 11 + HANDLER_ATTEMPTS_MIN
+    await until(lambda: shadowq.messages(queue.replace("polls", "polls-dead")))
 
 
 async def test_a_task_that_keeps_crashing_workers_is_given_up(shadowq: ShadowQ, client: Client) -> None:
