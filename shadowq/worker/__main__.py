@@ -82,7 +82,8 @@ def _adjust(worker: Worker, queues: str | None, concurrency: int | None) -> None
 
 async def _declare(worker: Worker, client: Client) -> None:
     async with client:
-        for name in sorted(worker.handlers, key=len):  # a queue comes before its dead-letter queue
+        # A handler's queue that is missing must not hold up functions. A queue comes before its dead-letter queue.
+        for name in sorted(worker.handlers, key=lambda name: (name not in worker.queues, len(name))):
             if name in worker.queues:
                 await worker.queues[name].declare(client, force=True)
             elif worker.handlers[name].dead_letters:

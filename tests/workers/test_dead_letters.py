@@ -10,8 +10,9 @@ from datetime import UTC, datetime, timedelta
 import boto3
 import pytest
 
-from shadowq import Client, Fail, Retry, Task, Worker
+from shadowq import Client, ClientError, Fail, Retry, Task, Worker
 from shadowq.worker import dead_letters, run_and_shutdown
+from shadowq.worker.__main__ import _declare
 from shadowq.worker.dead_letters import HANDLER_ATTEMPTS_MIN, keep_in_regions, redrive_in
 from shadowq_dev.testing import ShadowQ
 from tests.waiting import until
@@ -116,6 +117,14 @@ async def test_a_handled_dead_letter_queue_gets_its_own(shadowq: ShadowQ, client
     await until(lambda: len(failures) == 2 or shadowq.messages(f"mails-dead{ending}"))
     assert len(failures + await worker.drain(client)) == 2
     await until(lambda: list(reasons(shadowq, f"mails-dead-dead{ending}")) == [("x", "no")])
+
+
+async def test_functions_are_declared_although_a_handlers_queue_is_missing(client: Client) -> None:
+    worker = raising(Fail(), "gone")
+    worker.queue("billing", max_rate=5)
+    with pytest.raises(ClientError, match="NOT_FOUND"):
+        await _declare(worker, Client())
+    assert (await client.attributes("billing"))["MaxRate"] == "5"
 
 
 async def test_dead_letters_stay_in_the_allowed_regions(client: Client) -> None:
