@@ -65,7 +65,7 @@ def run_celery(broker: str, work: Work, kind: str) -> None:
 async def run_stream(address: str, work: Work) -> None:
     app = shadowq.Worker(concurrency=HELD)
 
-    @app.task(QUEUE, dead_letters=False)
+    @app.task(QUEUE)
     async def handle(_: shadowq.Task) -> None:
         work()
 

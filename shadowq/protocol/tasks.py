@@ -103,6 +103,8 @@ class TaskRules(Value, frozen=True):
     status_ms: int = 0
     on_deadline: Action = Action.DEAD_LETTER
     on_failed_dependency: Action = Action.DEAD_LETTER
+    keeps_expired: bool = False
+    """Since version 6: a message that asks for nothing expires as a task does, and so becomes a dead letter."""
 
     @property
     def concern_all_messages(self) -> bool:

@@ -149,6 +149,8 @@ TOPICS = 5
 
 PAUSED_RETENTION = 6
 """A pause does not count against retention periods (machine/pauses.py, OutboxMessage.paused_ms)."""
+KEPT_EXPIRED = 6
+"""A queue can ask that every expired message become a dead letter (TaskRules.keeps_expired)."""
 CANCELLED_FLIGHTS = 6
 """A cancelled task keeps its FIFO group and its place in flight until its consumer stops (tasks/completion.py)."""
 ORDERED_REPAIRS = 6

@@ -19,7 +19,6 @@ from shadowq.worker.client import Client, redrive_policy
 HANDLER_ATTEMPTS_MAX = 1_000
 HANDLER_ATTEMPTS_MIN = 5
 """A task gets this many however old it is. It is given up when it has lost as many in a row to crashes."""
-HANDLER_STATUS_S = 3_600
 SHADOWS_DEFAULT = 2
 
 log = logging.getLogger("shadowq.worker")
@@ -73,11 +72,11 @@ async def protect(client: Client, queue: str, present: dict[str, str], *, starti
                 raise
             raise unprotected(queue, error) from None
         log.info("queue %s now has the dead-letter queue %s", queue, redrive[0])
-    if starting and "StatusRetentionSeconds" not in present:  # without it, a plain message expires as in SQS
+    if starting and "OnDeadline" not in present:  # Without it, a plain message expires as in SQS.
         try:
-            await client.set_attributes(queue, StatusRetentionSeconds=HANDLER_STATUS_S)
+            await client.set_attributes(queue, OnDeadline="dead-letter")
         except ClientError as error:
-            log.warning("queue %s lacks StatusRetentionSeconds, so its expired messages are dropped: %s", queue, error)
+            log.warning("queue %s lacks OnDeadline=dead-letter, so its expired messages are dropped: %s", queue, error)
     return int(present.get("MessageRetentionPeriod", RETENTION_SECONDS_DEFAULT)) if redrive == default else 0
 
 

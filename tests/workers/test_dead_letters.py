@@ -39,7 +39,7 @@ def reasons(shadowq: ShadowQ, queue: str) -> Iterator[tuple[str, str]]:
 
 async def test_failed_and_expired_tasks_and_their_dependents_can_be_redriven(shadowq: ShadowQ, client: Client) -> None:
     worker = raising(Fail("no template"), "mails")
-    await client.create_queue("mails")
+    await client.create_queue("mails", StatusRetentionSeconds=60)
     await worker.drain(client)
     await client.submit("mails", "old")
     await client.submit("mails", "late", deadline=datetime.now(UTC) + timedelta(minutes=1))
@@ -61,12 +61,28 @@ async def test_failed_and_expired_tasks_and_their_dependents_can_be_redriven(sha
     assert sorted(ran) == ["bad", "late", "next", "old"]
 
 
+@pytest.mark.parametrize("attributes", [{}, {"Shards": 2}], ids=["one shard", "two shards"])
+async def test_a_backlog_from_before_the_first_worker_expires_into_dead_letters(
+    shadowq: ShadowQ, client: Client, attributes: dict[str, int]
+) -> None:
+    await client.create_queue("mails", **attributes)
+    sqs, worker = boto3.client("sqs"), raising(Fail(), "mails")
+    for body in "abcd":
+        await asyncio.to_thread(sqs.send_message, QueueUrl="mails", MessageBody=body, DelaySeconds=900)
+    assert await worker.drain(client) == []
+    shadowq.advance(5 * DAY_S)
+    assert await worker.drain(client) == []
+    await until(lambda: len(shadowq.messages("mails-dead")) == 4)
+    assert dict(reasons(shadowq, "mails-dead")) == dict.fromkeys("abcd", "retention period")
+
+
 async def test_a_policy_stays_and_dropping_is_asked_for(client: Client) -> None:
     await client.create_queue("pings")
     before = await client.attributes("q")
     await raising(Fail(), "q").drain(client)
     await raising(Fail(), "pings", dead_letters=False).drain(client)
-    assert (await client.attributes("q"), await client.attributes("pings")) == (before, {})
+    assert await client.attributes("q") == before | {"OnDeadline": "dead-letter"}
+    assert await client.attributes("pings") == {}
     assert len(boto3.client("sqs").list_queues()["QueueUrls"]) == 3
 
 

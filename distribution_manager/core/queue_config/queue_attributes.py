@@ -151,7 +151,7 @@ def _digits_max(name: str) -> int:
 def _can_be_read(name: str, text: str) -> bool:
     try:
         subscriptions_of({name: text})
-        with_task_settings(Settings(), {name: text})
+        with_task_settings(Settings(), {name: text}, versions.NEWEST)
         for schedule in schedules_of({name: text}).values():
             schedule.message(name, 0, fifo=False)
     except (ValueError, *DECODING_ERRORS):
@@ -210,7 +210,7 @@ def differing_attribute(
     return None
 
 
-def settings_of(metadata: QueueMetadata, shard: ShardKey = "") -> Settings:
+def settings_of(metadata: QueueMetadata, shard: ShardKey = "", cluster_version: int = versions.NEWEST) -> Settings:
     """The settings of a shard's state machine; by default, of the home shard's. Each schedule runs in one shard."""
     attributes = effective(metadata)
     redrive = redrive_policy(attributes.get("RedrivePolicy", ""))
@@ -230,7 +230,7 @@ def settings_of(metadata: QueueMetadata, shard: ShardKey = "") -> Settings:
         acknowledges_first=is_asynchronous(metadata),
         pause=pause_for_log(metadata.attributes),
     )
-    settings = with_task_settings(settings, metadata.attributes)
+    settings = with_task_settings(settings, metadata.attributes, cluster_version)
     if not settings.schedules:
         return settings
     here = tuple(
@@ -249,7 +249,8 @@ def configure_commands(metadata: QueueMetadata, cluster_version: int) -> dict[Sh
     has_record = cluster_version >= versions.PAUSES
     return {
         shard: Configure(
-            settings_of(metadata, shard), record_for_log(metadata, shard) if has_record else NO_QUEUE_RECORD
+            settings_of(metadata, shard, cluster_version),
+            record_for_log(metadata, shard) if has_record else NO_QUEUE_RECORD,
         )
         for shard in metadata.live_shards
     }

@@ -25,7 +25,7 @@ class LoggedConfiguration:
         self._logged_queue_version = queue_version
         self.version = env.version
         """The version by whose rules the next entry is applied."""
-        self.settings = settings_of(metadata, shard)
+        self.settings = settings_of(metadata, shard, self.version)
         self.schedule_runs = ScheduleRuns(sequencer, metadata) if self.settings.schedules else None
 
     def open(self, metadata: QueueMetadata) -> None:
@@ -48,7 +48,7 @@ class LoggedConfiguration:
             env.wake(shard, env.now.monotonic_ms)  # the replica set may be settled now
         if self.is_outdated:
             return
-        settings, queue = settings_of(metadata, shard), self._queue_to_log(metadata)
+        settings, queue = settings_of(metadata, shard, self.version), self._queue_to_log(metadata)
         if settings != self.settings or queue.version:
             self.settings = settings
             self.schedule_runs = ScheduleRuns(self._sequencer, metadata) if settings.schedules else None

@@ -231,7 +231,7 @@ class Machine:
             self.extra_outcomes = []
         state.table.next_entry(entry.seq)
         sessions = [state.sessions.enter(session, now_ms) for session in entry.sessions]
-        if state.task_mode:
+        if state.task_mode or (state.keeps_expired and retention_and_purge.guard_expired(state)):
             timers.before_entry(state, entry)
         execute = self._execute_prerelease if entry.attempt == PRERELEASE_ATTEMPT else self._execute
         results = [self._once(sessions[operation.session], operation, execute) for operation in entry.operations]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.machine.state import State
+from shadow_nodes.core.machine.tasks import enqueue
 from shadowq.protocol import versions
 from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX
 
@@ -26,16 +27,29 @@ def tick(state: State) -> None:
 
 
 def expire(state: State, limit: int) -> int:
-    """Deletes expired messages, ``limit`` at most, and keeps the window filled. Returns how many it has deleted."""
+    """Deletes expired messages, ``limit`` at most, and keeps the window filled. Returns how many it has deleted.
+
+    A queue that keeps expired messages makes tasks of them instead, and tasks/retention.py ends those.
+    """
     horizon_ms = state.horizon_ms
     count = 0
     memory_window.refill(state)
     while count < limit and (message := state.table.expired(horizon_ms)) is not None:
-        state.drop(message)
         count += 1
-        count += memory_window.expire_in_tail(state, horizon_ms, limit - count)
+        if state.keeps_expired:
+            enqueue.as_task(state, message)
+        else:
+            state.drop(message)
+            count += memory_window.expire_in_tail(state, horizon_ms, limit - count)
         memory_window.refill(state)
     return count
+
+
+def guard_expired(state: State) -> bool:
+    """Enters task mode if a message has expired, since receives and redrives would delete it. Returns if it did."""
+    if (oldest_ms := state.table.oldest_ms()) is not None and oldest_ms <= state.horizon_ms:
+        state.enter_task_mode()
+    return state.task_mode
 
 
 def purge(state: State) -> None:

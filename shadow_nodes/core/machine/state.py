@@ -342,6 +342,10 @@ class State:
     # --- time
 
     @property
+    def keeps_expired(self) -> bool:
+        return self.settings.rules.keeps_expired and self.version >= versions.KEPT_EXPIRED
+
+    @property
     def horizon_ms(self) -> int:
         """The retention periods that began at this time or earlier are over."""
         if not self.pauses:

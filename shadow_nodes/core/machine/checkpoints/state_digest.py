@@ -35,7 +35,7 @@ from shadowq.protocol.commands import (
 )
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Position
-from shadowq.protocol.tasks import Status, TaskOptions
+from shadowq.protocol.tasks import Status, TaskOptions, TaskRules
 
 MESSAGES_READ_MAX = 10_000
 CONTENT_BYTES_READ_MAX = 64 * MIB
@@ -48,8 +48,10 @@ _FIELDS_OF_VERSION_5: dict[type, int] = {
     OutboxMessage: 13,
     Received: 11,
     Recipient: 3,
+    Settings: 18,
     Task: 26,
     TaskOptions: 11,
+    TaskRules: 10,
 }
 _FIELDS_OF_VERSION_4: dict[type, int] = _FIELDS_OF_VERSION_5 | {
     Content: 8,

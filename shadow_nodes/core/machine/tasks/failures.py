@@ -39,7 +39,7 @@ def of(state: State, task: Task, *, done: bool = False) -> tuple[Failure, ...]:
 
 def for_dead_letter(state: State, task: Task, reason: str) -> str:
     """Empty for a message that only SQS's features have touched: its attributes stay as they are."""
-    if state.version < versions.TASK_FAILURES or not (task.id or task.reported):
+    if state.version < versions.TASK_FAILURES or not (task.id or task.reported or state.keeps_expired):
         return ""
     return msgspec.json.encode({"reason": reason, "failures": [one.for_clients() for one in of(state, task)]}).decode()
 

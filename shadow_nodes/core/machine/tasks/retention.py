@@ -1,7 +1,7 @@
 """The retention period of a task, which ends with a dead letter if the queue has a queue for those. Since version 5.
 
 Model: the period bounds how long a task waits for a consumer. It does not end while the task runs, or waits for its
-retry or for another task: it is moved on instead. Other messages expire as in SQS.
+retry or for another task: it is moved on instead. Other messages expire as in SQS, unless the queue keeps them.
 Invariant: no task is kept for ever unless its worker asks for that, since no cycle of tasks moves a period on.
 """
 
@@ -61,7 +61,7 @@ def outlast(state: State, task: Task, due_ms: int) -> None:
 
 def _has_new_rules(state: State, task: Task) -> bool:
     """A dead letter asks nothing of its queue, and a lost message has nothing left to keep."""
-    is_task = bool(task.id or task.reported or task.cancelled) and not task.source
+    is_task = bool(task.id or task.reported or task.cancelled or state.keeps_expired) and not task.source
     return is_task and state.version >= versions.TASK_RETENTION and not task.is_withheld(state.now_ms)
 
 
