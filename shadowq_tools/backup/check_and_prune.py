@@ -1,8 +1,8 @@
 """Checks backups, and removes old ones.
 
 Invariant: pruning keeps the newest backup, and the newest one without warnings or missing objects. It keeps the last
-backup before all queues were deleted or replaced for REPLACED_KEPT_MS. It removes nothing unless it has read every
-manifest.
+backup before all queues were deleted or replaced, or before a queue was withheld, for LAST_COPY_KEPT_MS. It removes
+nothing unless it has read every manifest.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from shadowq_tools.backup.repository import Repository, chunk_name, manifest_nam
 from shadowq_tools.backup.work import Work
 
 DAY_MS = 86_400_000
-REPLACED_KEPT_MS = 30 * DAY_MS
+LAST_COPY_KEPT_MS = 30 * DAY_MS
 FREES_NOTHING = (
     "the bucket keeps old versions of what is removed: unless a lifecycle rule expires them, add one, or allow "
     "s3:ListBucketVersions and s3:DeleteObjectVersion"
@@ -69,6 +69,7 @@ def prune(repository: Repository, keep: Keep, work: Work, *, dry_run: bool = Fal
         days: set[int] = set()
         unused, has_complete = set(writer.stored), False
         later_ids: set[str] = set()
+        later_withheld: set[str] = set()
         newest_ms = 0
         for place, number in enumerate(reversed(repository.numbers())):
             try:
@@ -79,9 +80,11 @@ def prune(repository: Repository, keep: Keep, work: Work, *, dry_run: bool = Fal
             complete = not manifest.warnings and chunks <= writer.stored
             ends_day = day not in days and len(days) < keep.daily
             ids, newest_ms = {queue.queue_id for queue in manifest.queues}, newest_ms or manifest.unix_ms
-            is_replaced = ids and ids.isdisjoint(later_ids) and newest_ms - manifest.unix_ms < REPLACED_KEPT_MS
-            later_ids = ids
-            if place < max(keep.last, 1) or ends_day or is_replaced or (complete and not has_complete):
+            is_replaced = bool(ids) and ids.isdisjoint(later_ids)
+            is_last = is_replaced or any(queue.name in later_withheld for queue in manifest.queues)
+            is_last &= newest_ms - manifest.unix_ms < LAST_COPY_KEPT_MS
+            later_ids, later_withheld = ids, set(manifest.withheld)
+            if place < max(keep.last, 1) or ends_day or is_last or (complete and not has_complete):
                 kept.append(number)
                 unused -= chunks
             else:

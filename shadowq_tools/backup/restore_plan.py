@@ -12,8 +12,6 @@ from fnmatch import fnmatchcase
 from itertools import islice
 from typing import NamedTuple
 
-from msgspec.structs import replace
-
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
 from shadowq.now import utc_text
@@ -97,7 +95,7 @@ def make_plan(repository: Repository, wish: Wish) -> Plan:
                 f"no backup has the log of queue {queue.name} at that time: choose a backup with --backup "
                 f"({manifest.number} is the next one), or other queues with --queue"
             )
-    warnings = replace(manifest, withheld=[name for name in manifest.withheld if _is_wanted(name, wish)]).all_warnings
+    warnings = [*manifest.warnings, *_withheld(repository, [one for one in manifest.withheld if _is_wanted(one, wish)])]
     warnings += [text for name, text in deleted.items() if _is_wanted(name, wish)]
     if not (present or wish.only_keys):
         others = (one.number for one in repository.newest_first() if one.queues)
@@ -115,6 +113,15 @@ def _without_subscribers(
         if others := [one.queue for one in subscriptions_of(queue.attributes) if one.queue in omitted]:
             fate = "may be duplicates" if names[queue.name] == queue.name else "are not restored"
             yield f"{queue.name} is restored without its subscribers {', '.join(others)}: copies that waited {fate}"
+
+
+def _withheld(repository: Repository, names: list[str]) -> Iterator[str]:
+    newest: dict[str, int] = {}
+    for backup in repository.newest_first() if names else ():
+        newest = {queue.name: backup.number for queue in backup.queues} | newest
+    for name in names:
+        advice = f"restore it with --queue {name} --backup {newest[name]}" if name in newest else "no backup has it"
+        yield f"queue {name} is left out, since its AllowedRegions kept it from this place: {advice}"
 
 
 def _where_else(repository: Repository, number: int, pattern: str) -> str:

@@ -181,6 +181,10 @@ def test_a_queue_leaves_its_allowed_regions_only_with_consent(
         assert place.backup("create", "--place-region", region)["queues"] == {"bound": 1, "free": 1}
     place.restore("--queue", "bound", "--as", "again")
     assert set(queues.attributes("again")["AllowedRegions"].split(",")) == {"near", "far"}
+    for _ in range(2):
+        round_(status=3)
+    assert 4 in place.repository.numbers(), "pruning keeps the last backup that has the queue"
+    assert "--queue bound --backup 4" in "".join(place.restore("--suffix=2", "--dry-run", status=3)["warnings"])
 
 
 def test_revocations_outlast_restores_unless_they_are_named(cluster: LocalCluster, place: Place) -> None:
