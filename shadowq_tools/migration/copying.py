@@ -52,5 +52,7 @@ def _explained(move: Move, attribute: str) -> Iterator[None]:
     try:
         yield
     except InvalidRequestError as error:
+        if attribute not in POLICIES:
+            attribute = next((name for name in SETTINGS if name in str(error)), attribute)
         advice = f"set it by hand, or add --without {attribute}, and rerun the command"
         raise ConfigError(f"cannot copy {move.name}: {error}: {advice}") from error

@@ -84,7 +84,11 @@ class Move:
         return str(policy.get("deadLetterTargetArn", "")).rpartition(":")[2]
 
     def wanted(self, names: Collection[str]) -> dict[str, str]:
-        return {name: self.old.attributes[name] for name in names if name in self.old.attributes.keys() - self.without}
+        """A ShadowQ without keys reports that no queue is encrypted. That is no wish to turn encryption off."""
+        old = dict(self.old.attributes)
+        if self.old.is_shadowq and old.get("SqsManagedSseEnabled") == "false":
+            del old["SqsManagedSseEnabled"]
+        return {name: old[name] for name in names if name in old.keys() - self.without}
 
     def lacking_policies(self) -> dict[str, str]:
         there = self.new.attributes if self.new else {}
@@ -159,7 +163,7 @@ class Move:
         if PAUSED in old:
             yield "it is paused, so no message moves until it is resumed. The new queue is not paused"
         yield from self._policy_notes()
-        if "KmsMasterKeyId" in old:
+        if self.wanted(["KmsMasterKeyId"]):
             yield "it has a KMS key, for which ShadowQ uses its nodes' keys: each needs an --encryption-key-file"
         if self.is_left_to_others:
             yield f"its messages stay, since it is a dead-letter queue of {self.shared_with}: name it to move them"

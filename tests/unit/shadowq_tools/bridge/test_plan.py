@@ -53,6 +53,14 @@ def notes(move: Move) -> str:
     return "\n".join(move.notes())
 
 
+@pytest.mark.parametrize(("source", "copied"), [(RELEASE_4, {}), ({}, {"SqsManagedSseEnabled": "false"})])
+def test_nodes_without_keys_do_not_turn_off_encryption_elsewhere(
+    source: dict[str, str], copied: dict[str, str]
+) -> None:
+    copy_queues([move_of(source | {"SqsManagedSseEnabled": "false"}, new := Side())], new)
+    assert new.queues["q"] == copied
+
+
 def policy(effect: str, condition: object, action: str = "sqs:*") -> dict[str, str]:
     statement = {"Effect": effect, "Principal": "*", "Action": action, "Resource": "*", "Condition": condition}
     return {"Policy": json.dumps({"Statement": statement})}
