@@ -79,9 +79,10 @@ def create(
                 )
         forgot = last is not None and not full and succession.has_forgotten(last, record)
         if last is not None and forgot and last.queues and not catalog.queues:
+            also = " --take-over" if take_over else ""
             raise RestoreFirstError(
                 f"the cluster has no queue, and no record of backup {last.number}: restore first (if only etcd was "
-                "lost: shadowq recover). If its queues are not needed, run shadowq backup create --full once"
+                f"lost: shadowq recover). If its queues are not needed, run shadowq backup create --full{also} once"
             )
         if last is not None and not survivors:
             succession.repeat_revocations(admin, last.access.revoked, catalog)

@@ -1,4 +1,4 @@
-{{- /* A backup has the queues of all regions. One with warnings fails the Job, too, and nothing is pruned then. */}}
+{{- /* A backup has the queues of all regions. One with warnings fails the Job, too. The README drops the last three args. */}}
 {{- $backups := .Values.backups }}
 {{- if and (or $backups.bucket $backups.claim) (eq ($backups.region | default .Values.region) .Values.region) }}
 {{- $this := list . "backup" }}
