@@ -34,7 +34,7 @@ class BackupRecord(TypedDict, total=False):
     """``good_ms``: the time of the last backup without warnings. ``problem``: that of scheduled rounds, or "".
 
     ``place``, ``written_ms``: where the last scheduled round wrote a backup, and that backup's time.
-    ``restored_ms``: the time of the backup from which access keys were last restored.
+    ``restored_ms``: the time of the backup whose access keys were last restored, or copied from this etcd by hand.
     """
 
     good_ms: int
