@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 from collections.abc import Iterator
 from typing import Any
 from unittest.mock import Mock
@@ -10,6 +11,7 @@ import pytest
 from celery import Celery
 
 from shadowq.contrib.kombu import celery_worker
+from shadowq.contrib.queues import PROGRESS
 from shadowq_dev.testing import ShadowQ
 from tests.contrib.conftest import WAIT_S, Workers, dead_letters, is_empty, queues_at, redrive
 from tests.contrib.test_celery import start
@@ -99,6 +101,17 @@ def test_a_task_with_late_acknowledgements_crashes_five_times(
     result = app.send_task("misbehave", ["kill"])
     assert errors(dev, url, 1) == [LOST]
     assert (result.state, len(workers.who_ran("kill"))) == ("FAILURE", 5)
+
+
+@pytest.mark.long
+def test_a_cold_shutdown_is_no_crash_of_a_task_that_may_run_again(url: str, app: Celery, workers: Workers) -> None:
+    worker = start(workers, "a", url, ALONE, result_backend=url)
+    task_id = app.send_task("misbehave", ["sleep"]).id
+    wait_for(lambda: task_id in str(app.control.inspect(limit=1, timeout=WAIT_S).active()), WAIT_S)
+    worker.send_signal(signal.SIGQUIT)
+    worker.wait(WAIT_S)
+    (delivery,) = queues_at(url).receive("celery", 1, 10)
+    assert delivery.attributes[PROGRESS] == f"{celery_worker.BEGUN}0"
 
 
 @pytest.mark.long

@@ -138,6 +138,12 @@ class _OwningRequest(_Celerys):
             self._has_expired = True
         return self._has_expired
 
+    def _announce_cancelled(self, *arguments: Any, **options: Any) -> None:
+        """A shutdown that interrupts a task is no crash, if the task may run again."""
+        if self.task.acks_late:
+            self._leases.note_progress(self._delivery, f"{BEGUN}{self._crashes}", at_once=False)
+        super()._announce_cancelled(*arguments, **options)
+
     def _announce_revoked(self, *arguments: Any, **options: Any) -> None:
         self._own()
         try:
