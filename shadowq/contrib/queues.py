@@ -48,6 +48,9 @@ GROUP: Final = "MessageGroupId"
 """Among a message's attributes here, though SQS has a parameter for it."""
 PROGRESS: Final = "shadowq.progress"
 REDRIVEN: Final = "shadowq.redriven"
+REGIONS: Final = "AllowedRegions"
+REGIONS_PROPERTY: Final = "shadowq_allowed_regions"
+"""A property of a Celery request that is never sent. It takes the REGIONS of the task's queue to the result backend."""
 RECEIVES_MAX: Final = 1_000
 """The highest ``maxReceiveCount``. Workers count attempts themselves, since a prefetched task has had none."""
 OPERATORS_LIMITS: Final = ("MaxInFlight", "MaxRate")
@@ -99,6 +102,8 @@ class Queues:
     def __init__(self, managers: SqsClient, attributes: Mapping[str, object], **needed: int) -> None:
         """``attributes``: what the application asks of its queues. ``needed``: for a queue that has no other value."""
         self.managers = managers
+        self.regions: dict[str, str] = {}
+        """The REGIONS of each queue that was prepared."""
         self._asked = {name: _attribute_text(value) for name, value in attributes.items()}
         self._needed = {name: str(value) for name, value in {"UniqueSeconds": UNIQUE_S, **needed}.items()}
         self._rules_until: dict[str, tuple[tuple[str, ...], float]] = {}
@@ -119,7 +124,8 @@ class Queues:
         """A worker makes an existing queue fit for tasks. Raises RefusedError only for an attribute that is invalid."""
         wanted = changes = self._wanted(retention_s)
         try:
-            present = self.attributes(queue, "All", *self._needed, *wanted)
+            present = self.attributes(queue, "All", REGIONS, *self._needed, *wanted)
+            self.regions[queue] = (present | wanted).get(REGIONS, "")
             self.add_dead_letter_queue(queue)  # first, since a queue's regions may not be fewer than its dead letters'
             changes = {name: text for name, text in self._needed.items() if name not in present}
             changes |= {name: text for name, text in wanted.items() if text != present.get(name, "")}
@@ -159,11 +165,11 @@ class Queues:
     def _provide(self, dead: str, attributes: Mapping[str, str]) -> None:
         """A dead-letter queue that exists changes only if it could store messages outside its source's regions."""
         try:
-            regions = self.attributes(dead, "AllowedRegions").get("AllowedRegions", "")
+            regions = regions_in(self.attributes(dead, REGIONS).get(REGIONS, ""))
         except NoSuchQueueError:
             self._create(dead, attributes)
             return
-        if (allowed := attributes.get("AllowedRegions")) and not set(regions.split(",")) <= set(allowed.split(",")):
+        if (allowed := regions_in(attributes.get(REGIONS, ""))) and not (regions and regions <= allowed):
             self.change(dead, {name: attributes[name] for name in INHERITED if name in attributes})
 
     def _wanted(self, retention_s: float) -> dict[str, str]:
@@ -278,6 +284,10 @@ class Queues:
 
 def _attribute_text(value: object) -> str:
     return json.dumps(value) if isinstance(value, dict | list | bool) else str(value)
+
+
+def regions_in(text: str) -> set[str]:
+    return set(text.replace(",", " ").split())
 
 
 def digest(text: str) -> str:

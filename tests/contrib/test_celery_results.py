@@ -22,11 +22,12 @@ from kombu.exceptions import EncodeError, OperationalError
 
 from shadowq.client.backoff import Backoff
 from shadowq.contrib.celery.store import LIFETIMES, QUEUE, VALUE_BYTES_MAX
+from shadowq.contrib.queues import REGIONS_PROPERTY
 from shadowq.contrib.sqs_client import SqsClient, UnavailableError
 from shadowq_dev.testing import ShadowQ
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.distances import Distances
-from tests.contrib.conftest import SENDER, WAIT_S, Workers, is_empty, queues_at, url_of
+from tests.contrib.conftest import SENDER, WAIT_S, Workers, forbidden, is_empty, queues_at, url_of
 from tests.contrib.test_celery import start
 from tests.waiting import wait_for
 
@@ -143,6 +144,28 @@ def test_results_and_dead_letters_stay_in_the_allowed_regions(url: str) -> None:
             connection.transport.session.topology.prepare("celery")
     for name in (QUEUE, "celery", "celery-dead"):
         assert queues.attributes(name, "AllowedRegions") == {"AllowedRegions": "dev"}
+
+
+def test_results_stay_in_the_regions_of_a_queue_that_was_made_beforehand(
+    url: str, app: Celery, workers: Workers
+) -> None:
+    queues = queues_at(url)
+    queues.change("celery", {"AllowedRegions": "dev"})
+    app.backend.mark_as_done("earlier", 1)
+    start(workers, "a", url, "--without-mingle", result_backend=url)
+    assert app.send_task("add", [1, 2]).get(WAIT_S) == 3
+    assert queues.attributes(QUEUE, "AllowedRegions") == {"AllowedRegions": "dev"}
+    request = Context(properties={REGIONS_PROPERTY: "elsewhere"})
+    with pytest.raises(ImproperlyConfigured, match="another prefix"):
+        app.backend.mark_as_done("foreign", 1, request)
+    assert app.AsyncResult("foreign").state == "PENDING"
+
+
+def test_a_queue_that_has_the_lifetime_needs_no_change(url: str) -> None:
+    attributes = dict(zip(LIFETIMES, ("600", "900"), strict=True))
+    queues_at(url).managers.call("CreateQueue", QueueName=QUEUE, Attributes=attributes)
+    with client(url, result_expires=600) as app, forbidden("SetQueueAttributes"):
+        app.backend.mark_as_done("task", 1)
 
 
 def test_a_lifetime_may_be_a_string_but_must_be_a_number(url: str) -> None:

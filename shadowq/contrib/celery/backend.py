@@ -27,8 +27,8 @@ from kombu.utils.functional import retry_over_time
 from shadowq.client.backoff import Backoff
 from shadowq.contrib.celery.chords import Header, Run
 from shadowq.contrib.celery.store import Store
+from shadowq.contrib.queues import REGIONS, REGIONS_PROPERTY
 from shadowq.contrib.sqs_client import DEFAULT_REGION, Address, managers_at
-from shadowq.protocol.dead_letter_queues import INHERITED
 from shadowq.protocol.limits import RETENTION_SECONDS_MAX
 
 BACKOFF: Final = Backoff(2, 4)
@@ -56,13 +56,10 @@ class Backend(KeyValueStoreBackend):
                 f"result_backend_transport_options: ShadowQ has no {unknown[0]}: remove it. It has {', '.join(OPTIONS)}"
             )
         asked = app.conf.broker_transport_options.get("queue_attributes") or {}
-        placement = tuple(
-            (name, str(asked[name])) for name in INHERITED if name in asked and asked.get("AllowedRegions")
-        )
         wanted_s = max(_seconds(self.expires, "result_expires"), _seconds(self.chord_expires, "result_chord_expires"))
         try:
             self._address = replace(Address.parse(url or ""), region=given.get("region", DEFAULT_REGION))
-            self._store = _store_at(self._address, math.ceil(wanted_s), placement)
+            self._store = _store_at(self._address, math.ceil(wanted_s), str(asked.get(REGIONS, "")))
         except ValueError as error:
             raise ImproperlyConfigured(f"result_backend: {error}") from None
 
@@ -90,7 +87,7 @@ class Backend(KeyValueStoreBackend):
         self, task_id: str, result: Any, state: str, traceback: str | None = None, request: Any = None, **options: Any
     ) -> Any:
         store = functools.partial(super().store_result, task_id, result, state, traceback, request, **options)
-        return store() if request is None else self._patiently(store)
+        return store() if request is None else self._patiently(store, request)
 
     def wait_for(self, *arguments: Any, on_interval: Callable[[], object] | None = None, **options: Any) -> Any:
         """``on_interval`` raises a parent's error. As on Redis, that comes before the ChordError that it causes."""
@@ -112,7 +109,7 @@ class Backend(KeyValueStoreBackend):
     def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:
         if request.group and request.id:
             part = ensure_bytes(self.encode({"status": state, "result": self.encode_result(result, state)}))
-            self._patiently(lambda: self._end_chord_task(request, part))
+            self._patiently(lambda: self._end_chord_task(request, part), request)
 
     def _end_chord_task(self, request: Any, part: bytes) -> None:
         body = maybe_signature(request.chord, app=self.app)
@@ -148,18 +145,24 @@ class Backend(KeyValueStoreBackend):
         except Exception as error:
             raise ChordError(f"Callback error: {error!r}") from error
 
-    def _patiently(self, call: Callable[[], Any]) -> Any:
+    def _patiently(self, call: Callable[[], Any], request: Any = None) -> Any:
+        """``request``: the task whose outcome the call stores."""
+
+        def confined() -> Any:
+            self._store.confine((getattr(request, "properties", None) or {}).get(REGIONS_PROPERTY, ""))
+            return call()
+
         def pause_s(error: Exception, _: object, retries: int) -> float:
             log.warning("The outcome of a task is not stored yet. Trying again: %s", error)
             return BACKOFF.after(retries + 1)
 
-        return retry_over_time(call, OperationalError, errback=pause_s, max_retries=self.max_retries)
+        return retry_over_time(confined, OperationalError, errback=pause_s, max_retries=self.max_retries)
 
 
 @functools.cache
-def _store_at(address: Address, lifetime_s: int, placement: tuple[tuple[str, str], ...]) -> Store:
+def _store_at(address: Address, lifetime_s: int, regions: str) -> Store:
     """Celery makes a backend for each thread."""
-    return Store(managers_at(address), lifetime_s, placement)
+    return Store(managers_at(address), lifetime_s, regions)
 
 
 def _seconds(value: Any, setting: str) -> float:

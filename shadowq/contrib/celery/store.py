@@ -13,15 +13,16 @@ import contextlib
 import hashlib
 import json
 import uuid
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final, TypeVar
 
 from celery.exceptions import ImproperlyConfigured
 from kombu.exceptions import EncodeError, OperationalError
 
-from shadowq.contrib.queues import Queues
+from shadowq.contrib.queues import REGIONS, Queues, regions_in
 from shadowq.contrib.sqs_client import NoSuchQueueError, RefusedError, SqsClient, UnavailableError
 from shadowq.contrib.threads import in_parallel
+from shadowq.protocol.dead_letter_queues import INHERITED
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 from shadowq.v1 import TEXT_BYTES_MAX
 
@@ -44,13 +45,21 @@ class Store:
     Methods raise OperationalError if no manager answers, and ImproperlyConfigured if one refuses.
     """
 
-    def __init__(self, managers: SqsClient, lifetime_s: int, placement: Iterable[tuple[str, str]] = ()) -> None:
-        """``placement``: attributes that say where the values may be stored."""
-        self._wanted = dict.fromkeys(LIFETIMES, str(lifetime_s)) | {"OnDeadline": "drop"} | dict(placement)
-        self._queues = Queues(managers, self._wanted)
+    def __init__(self, managers: SqsClient, lifetime_s: int, regions: str = "") -> None:
+        """``regions``: where the values may be stored, or "" for anywhere."""
+        self._regions = regions
+        self._confined = {"", regions}
+        self._queues = Queues(managers, {})
         self._queue = self._queues.name_for(QUEUE)
         self._lifetime_s = lifetime_s
         self._prepared = False
+
+    def confine(self, regions: str) -> None:
+        """Takes all values out of other regions. The queue's regions never widen, since task queues share it."""
+        if regions not in self._confined:
+            with self._celery_errors():
+                self._prepare(regions)
+            self._confined.add(regions)
 
     def get(self, key: str) -> bytes:
         return self.get_many([key])[0]
@@ -108,7 +117,7 @@ class Store:
                 with contextlib.suppress(NoSuchQueueError):
                     in_parallel(self._send, batches(cells))
                     return
-            self._prepare()
+            self._prepare(self._regions)
             in_parallel(self._send, batches(cells))
 
     def _send(self, cells: Sequence[dict[str, object]]) -> None:
@@ -118,23 +127,27 @@ class Store:
         if len(answer.get("Successful", ())) != len(cells):
             raise UnavailableError(NOT_SQS)
 
-    def _prepare(self) -> None:
-        names = (*self._wanted, "RedrivePolicy")
+    def _prepare(self, regions: str) -> None:
+        wanted = dict.fromkeys(LIFETIMES, str(self._lifetime_s)) | {"OnDeadline": "drop"}
+        names = (*wanted, *INHERITED, "RedrivePolicy")
         try:
             found = self._queues.attributes(self._queue, *names)
         except NoSuchQueueError:
-            self._queues.create(self._queue)
+            Queues(self._queues.managers, wanted | ({REGIONS: regions} if regions else {})).create(self._queue)
             found = self._queues.attributes(self._queue, *names)
         if "RedrivePolicy" not in found:
-            found["OnDeadline"] = "drop"
-        wanted, (kept_s, unique_s) = self._wanted, (int(found.get(name, 0)) for name in LIFETIMES)
-        if kept_s and self._lifetime_s == DEFAULT_LIFETIME_S:
-            wanted = wanted | dict(zip(LIFETIMES, (str(kept_s), str(max(kept_s, unique_s))), strict=True))
-        if changes := {name: text for name, text in wanted.items() if not _is_same(text, found.get(name, ""))}:
+            del wanted["OnDeadline"]
+        kept_s, unique_s = (int(found.get(name, 0)) for name in LIFETIMES)
+        if kept_s and self._lifetime_s in (DEFAULT_LIFETIME_S, kept_s):
+            wanted |= zip(LIFETIMES, (str(kept_s), str(max(kept_s, unique_s))), strict=True)
+        wanted |= _narrowed(found, regions_in(regions))
+        if changes := {name: text for name, text in wanted.items() if text != found.get(name)}:
             try:
                 self._queues.change(self._queue, changes)
             except RefusedError as error:
                 raise RefusedError(f"Set its attributes to {changes}, or allow SetQueueAttributes: {error}") from error
+        if regions:  # for the case that the queue is deleted
+            self._regions = (found | wanted)[REGIONS]
         self._prepared = True
 
     @contextlib.contextmanager
@@ -151,9 +164,18 @@ def batches(items: Sequence[T], size: int = BATCH_MESSAGES_MAX) -> list[Sequence
     return [items[start : start + size] for start in range(0, len(items), size)]
 
 
-def _is_same(text: str, other: str) -> bool:
-    """A queue may list its regions in another order."""
-    return set(text.replace(" ", "").split(",")) == set(other.split(","))
+def _narrowed(found: dict[str, str], allowed: set[str]) -> dict[str, str]:
+    """The attributes that keep a queue within the allowed regions. Raises RefusedError if too few would be left."""
+    present = regions_in(found.get(REGIONS, ""))
+    if not allowed or (present and present <= allowed):
+        return {}
+    shared, shadows = allowed & (present or allowed), min(int(found["ShadowFactor"]), len(allowed) - 1)
+    if len(shared) <= shadows:
+        raise RefusedError(
+            f"Its {REGIONS} are {sorted(present)}, and those of a task queue are {sorted(allowed)}. "
+            "Change its own, or give that task queue's application another prefix in result_backend."
+        )
+    return {REGIONS: ",".join(sorted(shared)), "ShadowFactor": str(shadows)}
 
 
 def _name(key: str) -> str:

@@ -24,7 +24,7 @@ from celery.worker.consumer import Consumer
 from celery.worker.request import ExceptionInfo, ExceptionWithTraceback
 
 from shadowq.contrib.kombu.channel import Channel
-from shadowq.contrib.queues import PROGRESS, Delivery, Failure, Queues
+from shadowq.contrib.queues import PROGRESS, REGIONS_PROPERTY, Delivery, Failure, Queues
 from shadowq.protocol.errors import ShadowQError
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 
@@ -71,6 +71,8 @@ class _OwningRequest(_Celerys):
         self._channel: Channel = message.channel
         self._delivery: Delivery = self._channel.qos.unacknowledged[message.delivery_tag]
         self._leases = self._channel.session.leases
+        if regions := self._channel.session.queues.regions.get(self._delivery.queue):
+            self.request_dict["properties"][REGIONS_PROPERTY] = regions
         count = self._delivery.attributes.get(PROGRESS, "").removeprefix(BEGUN)
         self._crashes = int(count) if count.isdecimal() and self._delivery.receive_count > 1 else 0
 
