@@ -103,6 +103,15 @@ def test_a_task_with_late_acknowledgements_crashes_five_times(
     assert (result.state, len(workers.who_ran("kill"))) == ("FAILURE", 5)
 
 
+def test_a_warm_shutdown_waits_for_a_task_that_has_just_reached_its_process(
+    url: str, app: Celery, workers: Workers
+) -> None:
+    worker = start(workers, "a", url, ALONE, task_acks_late=False)
+    app.send_task("note", ["once"], task_id="last")
+    assert worker.wait(WAIT_S) == 0
+    assert (workers.who_ran("once"), is_empty(queues_at(url), "celery")) == (["a"], True)
+
+
 @pytest.mark.long
 def test_a_cold_shutdown_is_no_crash_of_a_task_that_may_run_again(url: str, app: Celery, workers: Workers) -> None:
     worker = start(workers, "a", url, ALONE, result_backend=url)

@@ -17,6 +17,7 @@ import time
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
+from billiard.pool import ApplyResult  # type: ignore[import-untyped]
 from celery import signals
 from celery.exceptions import Ignore, NotRegistered, Reject, Retry, TaskRevokedError, WorkerLostError
 from celery.worker import state, strategy
@@ -214,6 +215,16 @@ def _failing(handler: Callable[..., Any]) -> Callable[..., Any]:
     return handle
 
 
+def _discard_unless_sent(job: Any, discard: Callable[[Any], None] = ApplyResult.discard) -> None:
+    """A stopping prefork pool forgets each job whose acceptance it has not read yet, though a process may run it.
+
+    Nobody would learn that task's outcome, so it would run again or count as crashed.
+    """
+    is_ours = isinstance(getattr(job._accept_callback, "__self__", None), _OwningRequest)
+    if not (is_ours and job._write_to and job._write_to._is_alive()):
+        discard(job)
+
+
 @functools.cache
 def install() -> None:
     """Celery has no hook that tells the outcome of every task to the process that holds its message."""
@@ -232,4 +243,5 @@ def install() -> None:
     strategy.create_request_cls, Consumer.create_task_handler = create_class, create_handler
     for name in ("on_decode_error", "on_invalid_task", "on_unknown_message", "on_unknown_task"):
         setattr(Consumer, name, _failing(getattr(Consumer, name)))
+    ApplyResult.discard = _discard_unless_sent
     signals.task_prerun.connect(_save_beginning)

@@ -5,8 +5,9 @@ import os
 import signal
 import time
 
-from celery import Celery
-from celery.exceptions import Ignore, Reject
+from celery import Celery, signals
+from celery.exceptions import Ignore, Reject, WorkerShutdown
+from kombu.asynchronous import get_event_loop
 from opentelemetry import trace
 from opentelemetry.instrumentation.celery import CeleryInstrumentor
 from opentelemetry.sdk.trace import TracerProvider
@@ -17,6 +18,19 @@ app = Celery()
 app.conf.update({"task_acks_late": True, "result_backend": "rpc://"} | json.loads(os.environ.get("SETTINGS", "{}")))
 if app.conf.get("traced"):
     CeleryInstrumentor().instrument(tracer_provider=TracerProvider())
+
+
+@signals.task_received.connect
+def stop_at_once(request, **_):
+    """The worker stops when it has written the task "last" to a process, and before it has read the answer."""
+    if request.id == "last":
+        hub = get_event_loop()
+
+        def look():
+            if request._apply_result()._write_to:
+                raise WorkerShutdown(0)
+
+        hub.on_tick.add(look)
 
 
 @app.task(name="trace_id")
