@@ -28,7 +28,14 @@ from shadowq.contrib.sqs_client import (
     ThrottledError,
     UnavailableError,
 )
-from shadowq.protocol.dead_letter_queues import INHERITED, dead_letter_queue_attributes, dead_letter_queue_name
+from shadowq.protocol.dead_letter_queues import (
+    INHERITED,
+    RECEIVES_MAX,
+    confinement,
+    dead_letter_queue_attributes,
+    dead_letter_queue_name,
+    redrive_in,
+)
 from shadowq.protocol.limits import (
     BATCH_MESSAGES_MAX,
     QUEUE_NAME_CHARACTERS_MAX,
@@ -51,8 +58,6 @@ REDRIVEN: Final = "shadowq.redriven"
 REGIONS: Final = "AllowedRegions"
 REGIONS_PROPERTY: Final = "shadowq_allowed_regions"
 """A property of a Celery request that is never sent. It takes the REGIONS of the task's queue to the result backend."""
-RECEIVES_MAX: Final = 1_000
-"""The highest ``maxReceiveCount``. Workers count attempts themselves, since a prefetched task has had none."""
 OPERATORS_LIMITS: Final = ("MaxInFlight", "MaxRate")
 """An operator may have set these in an incident, so a starting worker does not replace them."""
 RULES_ON_RECEIVES: Final = (
@@ -146,7 +151,7 @@ class Queues:
         try:
             present = self.attributes(queue, "RedrivePolicy", "QueueArn", *INHERITED) | self._asked
             policy, arn = present.get("RedrivePolicy", ""), f"{present['QueueArn'].rpartition(':')[0]}:{dead}"
-            if not policy or f':{dead}"' in policy:
+            if not policy or redrive_in(policy)[0] == dead:
                 self._provide(dead, dead_letter_queue_attributes(present))
             if not policy:
                 self.change(queue, {"RedrivePolicy": {"deadLetterTargetArn": arn, "maxReceiveCount": RECEIVES_MAX}})
@@ -165,12 +170,12 @@ class Queues:
     def _provide(self, dead: str, attributes: Mapping[str, str]) -> None:
         """A dead-letter queue that exists changes only if it could store messages outside its source's regions."""
         try:
-            regions = regions_in(self.attributes(dead, REGIONS).get(REGIONS, ""))
+            present = self.attributes(dead, *INHERITED)
         except NoSuchQueueError:
             self._create(dead, attributes)
             return
-        if (allowed := regions_in(attributes.get(REGIONS, ""))) and not (regions and regions <= allowed):
-            self.change(dead, {name: attributes[name] for name in INHERITED if name in attributes})
+        if changes := confinement(attributes, present):
+            self.change(dead, changes)
 
     def _wanted(self, retention_s: float) -> dict[str, str]:
         kept_s = min(max(round(retention_s), RETENTION_SECONDS_MIN), RETENTION_SECONDS_MAX)
@@ -202,7 +207,7 @@ class Queues:
         if time.monotonic() >= until_s:
             try:
                 found = self.attributes(queue, *RULES_ON_RECEIVES)
-                if json.loads(found.get("RedrivePolicy", "{}")).get("maxReceiveCount") == RECEIVES_MAX:
+                if redrive_in(found.get("RedrivePolicy", ""))[1] == RECEIVES_MAX:
                     del found["RedrivePolicy"]
                 rules = tuple(found)
             except RefusedError:
@@ -284,10 +289,6 @@ class Queues:
 
 def _attribute_text(value: object) -> str:
     return json.dumps(value) if isinstance(value, dict | list | bool) else str(value)
-
-
-def regions_in(text: str) -> set[str]:
-    return set(text.replace(",", " ").split())
 
 
 def digest(text: str) -> str:

@@ -5,6 +5,7 @@ Invariant: its messages are stored only in regions in which the task queue's own
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from hashlib import sha256
 
@@ -12,7 +13,10 @@ from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX, RETENTION_SECONDS
 
 INHERITED = ("AllowedRegions", "ShadowFactor")
 """The allowed regions may be too few for the default number of shadows, so that number goes with them."""
+SHADOWS_DEFAULT = 2
 DIGEST_CHARACTERS = 8
+RECEIVES_MAX = 1_000
+"""The highest ``maxReceiveCount``. Workers that count attempts themselves give it to their queues."""
 
 
 def dead_letter_queue_name(queue: str) -> str:
@@ -28,3 +32,23 @@ def dead_letter_queue_attributes(source: Mapping[str, str]) -> dict[str, str]:
     """Returns the attributes of a new dead-letter queue for a queue with the attributes ``source``."""
     inherited = {name: source[name] for name in INHERITED if name in source} if source.get("AllowedRegions") else {}
     return {"MessageRetentionPeriod": str(RETENTION_SECONDS_MAX), **inherited}
+
+
+def confinement(source: Mapping[str, str], dead: Mapping[str, str]) -> dict[str, str]:
+    """Returns the changes that keep a dead-letter queue within its source's regions. Both arguments are attributes."""
+    allowed, regions = (regions_in(one.get("AllowedRegions", "")) for one in (source, dead))
+    if not allowed or (regions and regions <= allowed):
+        return {}
+    shadows = min(int(dead.get("ShadowFactor", SHADOWS_DEFAULT)), len(allowed) - 1)
+    return {"AllowedRegions": source["AllowedRegions"], "ShadowFactor": str(shadows)}
+
+
+def regions_in(text: str) -> set[str]:
+    """Splits a list at commas and spaces. AWS allows no commas in tags."""
+    return set(text.replace(",", " ").split())
+
+
+def redrive_in(text: str) -> tuple[str, int]:
+    """Returns the dead-letter queue and the attempts of a RedrivePolicy, or ("", 0) for an empty text."""
+    policy = json.loads(text or "{}")
+    return policy.get("deadLetterTargetArn", "").rpartition(":")[2], int(policy.get("maxReceiveCount", 0))

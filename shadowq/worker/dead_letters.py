@@ -8,26 +8,24 @@ RedrivePolicy of a handler's queue.
 
 from __future__ import annotations
 
-import json
 import logging
 
-from shadowq.protocol.dead_letter_queues import dead_letter_queue_attributes, dead_letter_queue_name
+from shadowq.protocol.dead_letter_queues import (
+    RECEIVES_MAX,
+    confinement,
+    dead_letter_queue_attributes,
+    dead_letter_queue_name,
+    redrive_in,
+)
 from shadowq.protocol.limits import RETENTION_SECONDS_DEFAULT
 from shadowq.worker.channels import ClientError
 from shadowq.worker.client import Client, redrive_policy
 
-HANDLER_ATTEMPTS_MAX = 1_000
+HANDLER_ATTEMPTS_MAX = RECEIVES_MAX
 HANDLER_ATTEMPTS_MIN = 5
 """A task gets this many however old it is. It is given up when it has lost as many in a row to crashes."""
-SHADOWS_DEFAULT = 2
 
 log = logging.getLogger("shadowq.worker")
-
-
-def redrive_in(text: str) -> tuple[str, int]:
-    """Returns the dead-letter queue and the attempts of a RedrivePolicy, or ("", 0) for an empty text."""
-    policy = json.loads(text or "{}")
-    return policy.get("deadLetterTargetArn", "").rpartition(":")[2], int(policy.get("maxReceiveCount", 0))
 
 
 async def create_if_missing(client: Client, queue: str, **attributes: object) -> None:
@@ -43,11 +41,9 @@ async def keep_in_regions(client: Client, queue: str, present: dict[str, str], d
     allowed = present.get("AllowedRegions")
     if not allowed or dead != dead_letter_queue_name(queue):
         return
-    regions = set(allowed.split(","))
     try:
-        if not regions.issuperset((await client.attributes(dead)).get("AllowedRegions", "").split(",")):
-            shadows = {"ShadowFactor": len(regions) - 1} if len(regions) <= SHADOWS_DEFAULT else {}
-            await client.set_attributes(dead, AllowedRegions=allowed, **shadows)
+        if changes := confinement(present, await client.attributes(dead)):
+            await client.set_attributes(dead, **changes)
     except ClientError as error:
         if error.code != "NOT_FOUND":
             error.text = (

@@ -26,11 +26,11 @@ from hashlib import sha256
 from importlib.util import find_spec
 from itertools import accumulate, takewhile
 
-from shadowq.protocol.dead_letter_queues import dead_letter_queue_attributes
+from shadowq.protocol.dead_letter_queues import dead_letter_queue_attributes, redrive_in
 from shadowq.v1 import DECLARATIONS, FUNCTIONS, FUNCTIONS_BYTES_MAX, NOTICE_S
 from shadowq.worker.channels import ClientError
 from shadowq.worker.client import Client, NewTask, redrive_policy
-from shadowq.worker.dead_letters import create_if_missing, keep_in_regions, redrive_in
+from shadowq.worker.dead_letters import create_if_missing, keep_in_regions
 
 SCHEDULE_PREFIX = "Schedule.function-"
 DECLARATIONS_MAX = 10

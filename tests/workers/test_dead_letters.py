@@ -11,9 +11,10 @@ import boto3
 import pytest
 
 from shadowq import Client, ClientError, Fail, Retry, Task, Worker
+from shadowq.protocol.dead_letter_queues import redrive_in
 from shadowq.worker import dead_letters, run_and_shutdown
 from shadowq.worker.__main__ import _declare
-from shadowq.worker.dead_letters import HANDLER_ATTEMPTS_MIN, keep_in_regions, redrive_in
+from shadowq.worker.dead_letters import HANDLER_ATTEMPTS_MIN, keep_in_regions
 from shadowq_dev.testing import ShadowQ
 from tests.waiting import until
 from tests.workers.streams import take

@@ -14,9 +14,9 @@ import pytest
 from distribution_manager.frontends.grpc import work_stream
 from distribution_manager.queues.task_attribute_validation import TEXT_BYTES_MAX
 from shadowq import BlockingClient, Client, Worker
+from shadowq.protocol.dead_letter_queues import redrive_in
 from shadowq.v1 import DEPLOY_S_MAX
 from shadowq.worker import queue_declarations
-from shadowq.worker.dead_letters import redrive_in
 from shadowq.worker.queue_declarations import CALLED_FUNCTIONS_MAX, DECLARATIONS_MAX, SCHEDULE_PREFIX, Record
 from shadowq_dev.testing import ShadowQ
 from tests.waiting import until

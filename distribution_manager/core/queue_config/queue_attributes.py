@@ -48,6 +48,7 @@ from distribution_manager.core.queue_config.topic_attributes import SUBSCRIPTION
 from shadowq.protocol import versions
 from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq.protocol.commands import NO_QUEUE_RECORD, Configure, Settings, ShardKey
+from shadowq.protocol.dead_letter_queues import regions_in
 from shadowq.protocol.limits import MESSAGE_BYTES_MAX, RETENTION_SECONDS_DEFAULT, VISIBILITY_SECONDS_DEFAULT
 
 SHADOW_FACTOR = "ShadowFactor"
@@ -257,8 +258,7 @@ def configure_commands(metadata: QueueMetadata, cluster_version: int) -> dict[Sh
 
 
 def region_names(text: str) -> list[str]:
-    """Splits a list at commas and spaces. AWS allows no commas in tags."""
-    return sorted(set(text.replace(",", " ").split()))
+    return sorted(regions_in(text))
 
 
 def redrive_policy(text: str) -> tuple[str, int] | None:

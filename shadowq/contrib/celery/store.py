@@ -19,10 +19,10 @@ from typing import Final, TypeVar
 from celery.exceptions import ImproperlyConfigured
 from kombu.exceptions import EncodeError, OperationalError
 
-from shadowq.contrib.queues import REGIONS, Queues, regions_in
+from shadowq.contrib.queues import REGIONS, Queues
 from shadowq.contrib.sqs_client import NoSuchQueueError, RefusedError, SqsClient, UnavailableError
 from shadowq.contrib.threads import in_parallel
-from shadowq.protocol.dead_letter_queues import INHERITED
+from shadowq.protocol.dead_letter_queues import INHERITED, regions_in
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 from shadowq.v1 import TEXT_BYTES_MAX
 

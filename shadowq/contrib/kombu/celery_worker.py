@@ -32,7 +32,7 @@ from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 BEGUN: Final = "begun:"
 """Begins the progress of a task. The number of its runs that have not ended follows."""
 CRASHES_MAX: Final = 5
-"""For a task with late acknowledgements. Any other task begins only once."""
+"""A task with late acknowledgements may crash this often. Any other task begins only once."""
 TO_SAVE: Final = "shadowq_beginning"
 """A property that is never sent. It takes a _Beginning to the pool."""
 QUICK_S: Final = 0.05
@@ -41,7 +41,7 @@ CREDIT_S_MAX: Final = 1.0
 does not wait until its beginning is saved: a round trip before each run would undo read-ahead."""
 
 log = logging.getLogger(__name__)
-_Celerys: Any = object
+_CeleryRequest: Any = object
 """Stands for the Request class that Celery has made for a task."""
 
 
@@ -63,7 +63,7 @@ class _Pace(threading.local):
 _pace = _Pace()
 
 
-class _OwningRequest(_Celerys):
+class _OwningRequest(_CeleryRequest):
     _beginning: _Beginning | None = None
     _has_expired = _has_recovered = _is_stranded = False
 
