@@ -127,7 +127,7 @@ test-clients: $(READY) ## SQS clients from PyPI and npm
 	$(BIN)/pytest -m "clients and not slow" -rs tests/conformance/clients $(ARGS)
 
 # Python 3.14 evaluates annotations lazily. With it, pip chooses Django 6, which has tasks built in.
-CLIENT_LIBRARIES := $(addprefix tests/workers/test_,$(addsuffix .py,values pydantic_models functions steps outcomes worker hooks)) \
+CLIENT_LIBRARIES := $(addprefix tests/workers/test_,$(addsuffix .py,values lazy_annotations pydantic_models functions steps outcomes worker hooks)) \
 	$(addprefix tests/contrib/test_,$(addsuffix .py,django celery))
 test-newest-python: .venv-3.14/.ready ## functions, workers, Django and Celery on Python 3.14; needs python3.14 or micromamba
 	.venv-3.14/bin/pytest -n 2 --dist loadfile -m "not long and not slow" -rsfE $(CLIENT_LIBRARIES) $(ARGS)

@@ -594,33 +594,6 @@ def test_a_removed_parameter_is_dropped():
             signature_of(int, removed=[path])
 
 
-LAZY = """
-@queue.task()
-def weigh(parcel: Later) -> Later:
-    return parcel
-
-@queue.task()
-def lose(parcel: Missing): ...
-
-@dataclass
-class Later:
-    next: Later | None
-    extra: object = None
-"""
-
-
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are lazy from Python 3.14")
-def test_a_lazy_annotation_may_name_a_later_class(monkeypatch):
-    module = type(sys)("lazy")
-    monkeypatch.setitem(sys.modules, "lazy", module)
-    vars(module).update(queue=Worker().queue("q"), dataclass=dataclass)
-    exec(LAZY, vars(module))
-    signature, parcel = module.weigh._signature, module.Later(module.Later(None, DAY))
-    assert signature.arguments(json_text(signature.body((parcel,), {}))) == {"parcel": parcel}
-    with pytest.raises(TypeError, match="an annotation is needed at run time, but name 'Missing'"):
-        module.lose.submit(1)
-
-
 def test_a_used_signature_can_be_copied():
     signature = signature_of(NONE, date)
     assert signature.result(f'"{DAY}"') == copy.deepcopy(signature).result(f'"{DAY}"') == DAY
