@@ -1,6 +1,6 @@
 """The dead-letter queue that ShadowQ makes for a task queue: its name and its attributes.
 
-Invariant: its messages are stored only in regions in which the task queue's own may be.
+Invariant: its messages are stored only in regions in which the task queue's own may be, and are encrypted like those.
 """
 
 from __future__ import annotations
@@ -11,7 +11,8 @@ from hashlib import sha256
 
 from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX, RETENTION_SECONDS_MAX
 
-INHERITED = ("AllowedRegions", "ShadowFactor")
+ENCRYPTED = "SqsManagedSseEnabled"
+INHERITED = ("AllowedRegions", "ShadowFactor", ENCRYPTED, "KmsMasterKeyId")
 """The allowed regions may be too few for the default number of shadows, so that number goes with them."""
 SHADOWS_DEFAULT = 2
 DIGEST_CHARACTERS = 8
@@ -30,7 +31,9 @@ def dead_letter_queue_name(queue: str) -> str:
 
 def dead_letter_queue_attributes(source: Mapping[str, str]) -> dict[str, str]:
     """Returns the attributes of a new dead-letter queue for a queue with the attributes ``source``."""
-    inherited = {name: source[name] for name in INHERITED if name in source} if source.get("AllowedRegions") else {}
+    inherited = {name: source[name] for name in INHERITED[:2] if name in source and source.get("AllowedRegions")}
+    if source.get(ENCRYPTED) == "true" or source.get("KmsMasterKeyId"):
+        inherited[ENCRYPTED] = "true"
     return {"MessageRetentionPeriod": str(RETENTION_SECONDS_MAX), **inherited}
 
 

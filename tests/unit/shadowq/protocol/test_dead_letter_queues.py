@@ -38,3 +38,9 @@ def test_it_stays_in_the_allowed_regions():
 def test_an_existing_one_is_confined_only_if_it_may_store_elsewhere(allowed, dead, shadows):
     changes = {"AllowedRegions": allowed, "ShadowFactor": shadows} if shadows else {}
     assert confinement({"AllowedRegions": allowed}, dead) == changes
+
+
+def test_dead_letters_are_encrypted_like_their_source():
+    for source in {"SqsManagedSseEnabled": "true"}, {"SqsManagedSseEnabled": "false", "KmsMasterKeyId": "key"}:
+        assert dead_letter_queue_attributes(source)["SqsManagedSseEnabled"] == "true"
+    assert "SqsManagedSseEnabled" not in dead_letter_queue_attributes({"SqsManagedSseEnabled": "false"})
