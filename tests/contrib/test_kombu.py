@@ -239,15 +239,16 @@ def test_temporary_queues_stay_in_the_regions_of_a_served_task_queue(
 ) -> None:
     queues = queues_at(url)
     declared(other, "earlier", auto_delete=True)
+    declared(other, "events", Exchange("celeryev", "topic"))
     for name in ("tasks", "unrelated"):
         declared(one, name)
     queues.change("tasks", {"AllowedRegions": "dev"})
     one.transport.session.topology.prepare("tasks")
     declared(other, "later", exclusive=True)
-    found = [
-        queues.attributes(name, "AllowedRegions").get("AllowedRegions") for name in ("earlier", "later", "unrelated")
-    ]
-    assert found == ["dev", "dev", None]
+    declared(other, "control", Exchange("celery.pidbox", "fanout"))
+    names = "earlier", "later", "events", "control", "unrelated"
+    found = [queues.attributes(name, "AllowedRegions").get("AllowedRegions") for name in names]
+    assert found == ["dev", "dev", "dev", "dev", None]
 
 
 def test_errors_are_kombus(one: Connection) -> None:

@@ -3,7 +3,8 @@
 Model: the sender routes. Bindings are in a shared table for each exchange. A temporary queue has an expiry time in
 another table. Whoever has declared the queue keeps moving that time, and deletes the expired queues of others.
 Temporary queues carry arguments and results of any task queue. So the first page of their table has the regions that
-all served task queues allow, and each of them follows it.
+all served task queues allow, and each of them follows it. So does a durable queue for events or remote control,
+which has a row there that never expires.
 Invariant: only a queue that was created as ``exclusive`` or ``auto_delete`` is ever deleted without being asked.
 """
 
@@ -24,6 +25,7 @@ from shadowq.contrib.threads import in_parallel
 from shadowq.protocol.errors import ShadowQError
 
 TEMPORARY_TAG: Final = "kombu:temporary"
+DURABLE: Final = "durable"
 RENEWAL_S: Final = 120.0
 EXPIRY_S_MIN: Final = 600.0
 """It allows for some failed renewals, and for clients whose clocks differ by minutes."""
@@ -132,11 +134,15 @@ class Topology:
         if declaration.temporary:
             self._expiries.create()
             queues.create(queue, declaration.message_ttl_s, {TEMPORARY_TAG: "true"}, like=page)
-            queues.narrow(queue, queues.attributes(page, REGIONS).get(REGIONS, ""))  # A worker may just have started.
+            self._follow_regions(queue)  # A worker may just have started.
         else:
             queues.create(queue, declaration.message_ttl_s)
         for binding in self._bindings_of(queue):
             self._store(binding)
+
+    def _follow_regions(self, queue: str) -> None:
+        self._expiries.create()
+        self._queues.narrow(queue, self._queues.attributes(self._expiries.first_page, REGIONS).get(REGIONS, ""))
 
     def prepare(self, queue: str) -> None:
         """Called by a worker that takes tasks from the queue."""
@@ -145,20 +151,25 @@ class Topology:
             if regions := self._queues.regions.get(queue):
                 self._expiries.create()
                 self._queues.narrow(self._expiries.first_page, regions)
-                temporary = list(filter(self._is_temporary, dict(self._expiries.rows())))
-                in_parallel(lambda one: self._queues.narrow(one, regions), temporary)
+                rows = dict(self._expiries.rows()).items()
+                following = [one for one, expiry in rows if expiry == DURABLE or self._is_temporary(one)]
+                in_parallel(lambda one: self._queues.narrow(one, regions), following)
 
     def delete(self, queue: str) -> None:
         for binding in self._bindings_of(queue):
             self.unbind(binding)
         self._queues.delete(queue)
         self._postponed.discard(queue)
-        if self.declared.pop(queue, Declaration()).temporary:
-            self._expiries.remove(queue)
+        self.declared.pop(queue, None)
+        self._expiries.remove(queue)
 
     def bind(self, binding: Binding, *, later: bool = False) -> None:
         if len(binding.routing_key) > VALUE_CHARACTERS_MAX:
             raise RefusedError(f"a routing key has at most {VALUE_CHARACTERS_MAX} characters")
+        is_celerys = binding.exchange == "celeryev" or binding.exchange.endswith(".pidbox")
+        if is_celerys and not self.declared.get(binding.queue, Declaration()).temporary:
+            self._expiries.put(binding.queue, DURABLE)
+            self._follow_regions(binding.queue)
         if binding not in self._bound and binding != self._implied(binding.exchange, binding.routing_key):
             if not (later and binding.queue in self._postponed):
                 self._store(binding)
