@@ -105,9 +105,8 @@ class MessageCalls(HonouredSettings):
         call, attempt = invocation
         wanted = 0 if only_again else max_messages
         command = Receive(wanted, visibility_timeout_ms, attempt_id, consumer=consumer, calls=call, attempt=attempt)
-        is_checked = self.access.enforced and principal is not INTERNAL
-        wait = wait or (Wait() if is_checked and wait_ms else None)
-        if not is_checked:
+        wait = wait or (Wait() if self.access.enforced and wait_ms and principal is not INTERNAL else None)
+        if principal is INTERNAL:
             return await self._receive(queue, command, wait_ms, principal.access_key_id, wait)
 
         def refusal() -> RejectedError | None:
