@@ -108,9 +108,10 @@ def test_a_successor_displaces_nothing_until_it_takes_over(cluster: LocalCluster
         assert "--take-over" in place.backup("run", status=3)["warnings"][0]
         assert "--take-over" in place.backup("create", "--full", status=1)
         assert place.files() == files
+        assert "--take-over" in successor.admin.call(routes.BACKUP_RECORD())["problem"]
         place.backup("create", "--take-over")
-        assert place.backup("run", "--every-s", 0)["notes"][0].startswith("made backup 4")
         assert successor.admin.call(routes.BACKUP_RECORD())["problem"] == ""
+        assert place.backup("run", "--every-s", 0)["notes"][0].startswith("made backup 4")
 
 
 def test_backups_bring_revocations_to_an_etcd_from_a_snapshot(cluster: LocalCluster, tmp_path: Path) -> None:

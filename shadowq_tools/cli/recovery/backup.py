@@ -223,6 +223,8 @@ def run_create(options: argparse.Namespace) -> int:
     print_result(options, shown, text)
     if not ((lost := lost_messages(admin)) or manifest.warnings):  # a backup of survivors always has one
         report(admin, {"good_ms": manifest.unix_ms})
+        if options.take_over:  # Scheduled runs have reported that this was due, and the next may be an hour away.
+            report(admin, {"problem": ""})
     elif not (options.survivors or manifest.carries_access):  # Otherwise the next backup would take etcd for lost.
         report(admin, {"restored_ms": manifest.unix_ms})
     return _warn([*manifest.all_warnings, *lost])
