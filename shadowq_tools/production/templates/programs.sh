@@ -27,6 +27,7 @@ install_programs() {
     packages etcd-server etcd-client python3-venv curl
     ln -sf /usr/bin/etcd /usr/local/bin/etcd
   fi
+  [[ $(/usr/local/bin/etcd --version) != *"Version: 3."[0-3].* ]] || fail "its etcd is older than 3.4: use a newer distribution"
   command -v curl >/dev/null || packages curl
   step "preparing the host" "correct the error above"
   getent passwd shadowq >/dev/null || useradd --system --home-dir $DATA --shell /usr/sbin/nologin shadowq
