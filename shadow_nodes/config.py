@@ -18,7 +18,7 @@ from shadow_nodes.storage.postgres.location import URL_FORM, parse_store
 from shadowq.net.optional_tls import MODES_HELP, REQUIRE, check_mode
 from shadowq.protocol.addresses import Address, parse_address, parse_dns_servers, parse_peer, parse_peers
 from shadowq.protocol.errors import ConfigError
-from shadowq.protocol.limits import KIB, LOG_RETAINED_BYTES_DEFAULT, MIB
+from shadowq.protocol.limits import HISTORY_SECONDS_DEFAULT, KIB, MIB
 from shadowq.settings import about, add_settings, name_source, option_name, read_settings
 from shadowq.telemetry.telemetry_settings import TelemetrySettings
 from shadowq.version import PROGRAM
@@ -34,8 +34,8 @@ MEMORY_MAX_MIN: Final = 256 * MIB
 STORE_BYTES_MAX_MIN: Final = 64 * MIB
 """Room for the log between two checkpoints, and for the checkpoint."""
 DAY_S: Final = 86_400
-LOG_RETAINED_S_DEFAULT: Final = 14 * DAY_S
-"""The longest retention of a message. With less, a backlog that outlives its log is written a second time."""
+HISTORY_BYTES_DEFAULT_MAX = 4 << 30
+"""A start reads the head of each entry, so it takes longer with more history."""
 PERIOD_S_MAX: Final = 36_500 * DAY_S
 MOVES: Final = ("to-postgresql", "to-embedded")
 SIZE_UNITS: Final = {"": 1, "KiB": KIB, "MiB": MIB, "GiB": 1024 * MIB}
@@ -116,16 +116,22 @@ class NodeSettings(TelemetrySettings):
         default=(),
         metadata=about("DNS servers, ip or ip:port, comma-separated (default: the system's)", parse=parse_dns_servers),
     )
-    log_retained_bytes: int = field(
-        default=LOG_RETAINED_BYTES_DEFAULT,
+    log_retained_bytes: int | None = field(
+        default=None,
         metadata=about(
-            "log retention per shard: bytes of applied entries kept for catch-up, audit and replay", parse=int
+            "the bytes of history that each shard keeps at most (default: its share of history-bytes)",
+            parse=int,
         ),
     )
     log_retained_s: int = field(
-        default=LOG_RETAINED_S_DEFAULT,
+        default=HISTORY_SECONDS_DEFAULT,
+        metadata=about("for how long the history of a queue without HistorySeconds is kept", parse=int),
+    )
+    history_bytes: int | None = field(
+        default=None,
         metadata=about(
-            "log retention by age: each scrub removes older entries, with their deleted messages", parse=int
+            "the disk budget for the history of all queues, such as 50GiB (default: a fifth of the disk, 4GiB at most)",
+            parse=parse_size,
         ),
     )
     scrub_period_s: int = field(
@@ -186,7 +192,7 @@ class NodeSettings(TelemetrySettings):
             _require(bool(NAME_PATTERN.fullmatch(value)), name, f"{value!r} is not of the form {NAME_PATTERN.pattern}")
         super().__post_init__()
         _require(
-            self.log_retained_bytes >= LOG_RETAINED_BYTES_MIN,
+            self.log_retained_bytes is None or self.log_retained_bytes >= LOG_RETAINED_BYTES_MIN,
             "log-retained-bytes",
             f"{self.log_retained_bytes} is less than {LOG_RETAINED_BYTES_MIN}",
         )

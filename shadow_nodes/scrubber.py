@@ -137,7 +137,7 @@ class Scrubber:
         rekeying = None if core.checked.damage else self._rekeying  # it could not finish
         scrub = self._scrub = Scrub(core.checked, core.repairs, rekeying, lambda: core.room.load.disk_has_room)
         expired_ms = self._began_ms - self._retained_ms
-        await self._shorten_logs(expired_ms)
+        await self._checkpoint_all()
         await self._run(scrub.steps())
         await self._wait_for_repairs(0)
         await self._run(scrub.last_steps(None if self._expunges else expired_ms))
@@ -151,11 +151,11 @@ class Scrubber:
             await asyncio.to_thread(write_durably, self._path, b"%d" % self._began_ms if is_clean else b"")
         log.info("scrubbed %d bytes; %d records wait for their repair", scrub.read_bytes, self._damaged())
 
-    async def _shorten_logs(self, expired_ms: int) -> None:
+    async def _checkpoint_all(self) -> None:
         """Every shard gets a checkpoint: damage to an entry that a start replays costs more than a message."""
         async for replica in one_by_one(list(self._core.replicas.values())):
             with suppress(DamagedError):
-                self._driver.query(self._core.expire_log, replica.shard, expired_ms)
+                self._driver.query(self._core.expire_history, replica)
             if replica.checkpoint.seq < replica.committed.seq:
                 self._core.room.checkpoint_soon(replica.shard)
                 self._driver.wake()

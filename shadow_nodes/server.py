@@ -38,6 +38,7 @@ from shadow_nodes.core.store_interface import Store
 from shadow_nodes.credentials import Credentials
 from shadow_nodes.group_commit_driver import NodeDriver
 from shadow_nodes.health import NodeHealth
+from shadow_nodes.history_keeper import HistoryKeeper
 from shadow_nodes.joining import Joining
 from shadow_nodes.metrics import NodeMetrics
 from shadow_nodes.scrubber import Scrubber
@@ -59,7 +60,7 @@ from shadowq.protocol.addresses import Address
 from shadowq.protocol.errors import ConfigError, DamagedError, ProtocolError
 from shadowq.protocol.ids import SESSION_BITS
 from shadowq.protocol.joining import IDENTITY_PATH, Announcement, Identity
-from shadowq.protocol.limits import SILENCE_BOUND_MS
+from shadowq.protocol.limits import LOG_RETAINED_BYTES_DEFAULT, SILENCE_BOUND_MS
 from shadowq.protocol.node_messages import Hello, ToManager, ToNode, decode_to_node, encode_frame
 from shadowq.runtime.background_tasks import BackgroundTasks
 from shadowq.runtime.slices import one_by_one
@@ -110,9 +111,10 @@ class NodeServer:
                 settings.node,
                 settings.region,
                 settings.cluster,
-                settings.log_retained_bytes,
+                settings.log_retained_bytes or LOG_RETAINED_BYTES_DEFAULT,
                 VERSION,
                 encrypts=self._encrypted is not None,
+                history_ms=1000 * settings.log_retained_s,
             ),
             self._encrypted or store,
         )
@@ -169,6 +171,12 @@ class NodeServer:
         tasks = BackgroundTasks(log, "a background task has failed")
         self._running.push_async_callback(tasks.cancel)
         tasks.start(self.scrubber.run())
+        keeper = HistoryKeeper(self.driver, self.settings, peers, self._disk_space)
+        keeper.add_to(app)
+        self.metrics.registry.register(keeper)
+        keeper.share_budget()
+        tasks.start(keeper.run())
+        tasks.start(keeper.copy_missing())
         RecoveryRoutes(self.driver).add_to(app)
         RestoreRoutes(self.driver, copy_room).add_to(app)
         self._listener = BoundedRunner(app, self._credentials.is_member)

@@ -8,7 +8,10 @@ Source: Ongaro & Ousterhout 2014, section 5.3 (log matching).
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections.abc import Iterable
+from itertools import groupby
 
+from shadowq.protocol.copies import LogEntry
 from shadowq.protocol.node_messages import Position
 
 
@@ -60,6 +63,18 @@ class LogIndex:
         index = bisect_right(self._firsts, start.seq, key=_seq)
         if index > 1:
             del self._firsts[: index - 1]
+
+    def prepend(self, start: Position, entries: Iterable[LogEntry]) -> None:
+        """The log gets the entries between ``start`` and its present start."""
+        self._firsts = token_starts(entries, [first for first in self._firsts if first.seq > self.start.seq])
+        self.start = start
+
+
+def token_starts(entries: Iterable[LogEntry], later: Iterable[Position]) -> list[Position]:
+    """Return the first position of each token among the entries, and among the positions that follow them."""
+    positions = [Position(one.epoch, one.seq, one.attempt) for one in entries]
+    tokens = groupby([*positions, *later], key=lambda one: (one.epoch, one.attempt))
+    return [next(group) for _, group in tokens]
 
 
 def _seq(position: Position) -> int:

@@ -26,12 +26,13 @@ from shadowq.protocol.commands import (
     Result,
     Statuses,
 )
+from shadowq.protocol.history import OF_ENTRY, Happened
 from shadowq.protocol.limits import KIB
 from shadowq.protocol.log_pages import EntryOutcomes, Given, OperationOutcome
 
 OUTCOME_CHUNK_BYTES = 32 * KIB
 """A chunk can only be decoded as a whole, which takes about a millisecond."""
-OUTCOME_BYTES_MAX = 256 * KIB
+OUTCOME_BYTES_MAX = 512 * KIB
 """A shard with this many bytes of outcomes is checkpointed, which frees their memory."""
 
 Chunk = tuple[int, bytes]
@@ -49,6 +50,8 @@ class Outcomes:
         self._open_seq = 0
         self._size_bytes = 0
         self._writing: list[Chunk] = []
+        self.first_seq = 0
+        """The store has the outcomes of all entries before this one."""
 
     @property
     def size_bytes(self) -> int:
@@ -56,20 +59,29 @@ class Outcomes:
         return self._size_bytes + len(self._open)
 
     def add(
-        self, entry: Entry, results: list[Result | None], extra_outcomes: list[tuple[Command, OperationOutcome]]
+        self,
+        entry: Entry,
+        results: list[Result | None],
+        extra_outcomes: list[tuple[Command, OperationOutcome]],
+        happened: Happened | None = None,
     ) -> None:
         """Adds the results of applying an entry.
 
         ``extra_outcomes`` replace the results of their commands, since they say more.
         """
-        if not extra_outcomes and results.count(None) == len(results):
+        if not (extra_outcomes or (happened and happened.events)) and results.count(None) == len(results):
             return
         found = {index: _compact(result) for index, result in enumerate(results) if result is not None}
         for command, outcome in extra_outcomes:
             found[next(i for i, one in enumerate(entry.operations) if one.command is command)] = outcome
-        _encoder.encode_into((entry.seq, sorted(found.items())), self._open, -1)
+        if happened is not None:
+            found[OF_ENTRY] = happened
+        self.append((entry.seq, sorted(found.items())))
+
+    def append(self, outcomes: EntryOutcomes) -> None:
+        _encoder.encode_into(outcomes, self._open, -1)
         self._open_entries += 1
-        self._open_seq = entry.seq
+        self._open_seq = outcomes[0]
         if len(self._open) >= OUTCOME_CHUNK_BYTES:
             self._close()
 
@@ -91,6 +103,7 @@ class Outcomes:
         return self._writing
 
     def written(self) -> None:
+        self.first_seq = self._writing[-1][0] + 1 if self._writing else self.first_seq
         self._writing = []
 
     def chunks(self) -> list[bytes]:
@@ -102,6 +115,22 @@ class Outcomes:
 def outcomes_between(chunks: Iterable[bytes], after_seq: int, up_to_seq: int) -> list[EntryOutcomes]:
     """The outcomes of entries with after_seq < seq <= up_to_seq. Raises msgspec.MsgspecError."""
     return [item for data in chunks for item in _decode(data) if after_seq < item[0] <= up_to_seq]
+
+
+def chunks_of(entries: Iterable[EntryOutcomes]) -> list[Chunk]:
+    outcomes = Outcomes()
+    for one in entries:
+        outcomes.append(one)
+    return outcomes.take()
+
+
+def first_happened(chunks: Iterable[bytes], after_seq: int) -> Happened | None:
+    """Look only at the first entry after this one that has outcomes."""
+    for data in chunks:
+        for seq, outcomes in _decode(data):
+            if seq > after_seq:
+                return outcomes[0][1] if isinstance(outcomes[0][1], Happened) else None
+    return None
 
 
 def _compact(result: Result) -> OperationOutcome:

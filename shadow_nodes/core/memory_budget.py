@@ -66,14 +66,14 @@ def needed_bytes(rows: Iterable[Row]) -> int:
     return sum(ROW_MEMORY_BYTES + (min(size, KEPT_BYTES_MAX) if kind == Kind.OUTBOX else size) for kind, size in loaded)
 
 
-def even_share(sizes: Collection[int], total_max: int) -> int:
-    """What each shard's contents may take so that all together take ``total_max`` at most.
+def even_share(sizes: Collection[int], total_max: int, plenty: int = CONTENT_BYTES_MAX) -> int:
+    """What each shard may take so that all together take ``total_max`` at most.
 
-    Small ones leave their rest to the others. CONTENT_BYTES_MAX if no shard has to release any.
+    Small ones leave their rest to the others. ``plenty`` if no shard has to give up any.
     """
     for place, size in enumerate(sorted(sizes)):
         share = total_max // (len(sizes) - place)
         if size > share:
             return share
         total_max -= size
-    return CONTENT_BYTES_MAX
+    return plenty

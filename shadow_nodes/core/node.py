@@ -15,6 +15,7 @@ from itertools import islice
 import msgspec
 from msgspec.structs import replace
 
+from shadow_nodes.core import history
 from shadow_nodes.core.async_losses import Losses
 from shadow_nodes.core.checkpoint_scheduler import SpaceReclaimer
 from shadow_nodes.core.delegated_commits import DelegatedCommits
@@ -35,7 +36,7 @@ from shadow_nodes.core.replica import EntryResults, Replica
 from shadow_nodes.core.replica_answers import answer_ask, applied, committed_log, fetch, inspect
 from shadow_nodes.core.replica_appending import append, commit, doubt_tail
 from shadow_nodes.core.replica_catch_up import Copies, SnapshotLoad
-from shadow_nodes.core.replica_checkpoints import checkpoint_written, expire_log, has_log_to_trim
+from shadow_nodes.core.replica_checkpoints import checkpoint_written, has_log_to_trim, is_dirty
 from shadow_nodes.core.replica_copying import adopt, begin_install
 from shadow_nodes.core.replica_fencing import fence, refuse_claim, refuses_replaced_owner, retire, stale
 from shadow_nodes.core.replica_stats import ReplicaStats
@@ -48,7 +49,13 @@ from shadowq.protocol import versions
 from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq.protocol.commands import ShardKey, weight_bytes
 from shadowq.protocol.errors import DamagedError, ProtocolError
-from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, NO_PROGRESS_MS, RESULTS_BYTES_MAX, TROUBLED_SHARDS_MAX
+from shadowq.protocol.limits import (
+    HEARTBEAT_INTERVAL_MS,
+    HISTORY_SECONDS_DEFAULT,
+    NO_PROGRESS_MS,
+    RESULTS_BYTES_MAX,
+    TROUBLED_SHARDS_MAX,
+)
 from shadowq.protocol.log_pages import LogPage
 from shadowq.protocol.node_messages import (
     NO_TOKEN,
@@ -107,6 +114,8 @@ class NodeConfig(msgspec.Struct, frozen=True):
     release: str = ""
     """ShadowQ's version, which the node reports to managers."""
     encrypts: bool = False
+    history_ms: int = 1000 * HISTORY_SECONDS_DEFAULT
+    """For queues that set no time of their own."""
 
 
 class NodeBatch(msgspec.Struct):
@@ -143,6 +152,9 @@ class NodeCore:
         self.repairs = Repairs(
             config.node, self.checked, self.replicas, self._pending, copies=self.copies, room=self.room
         )
+        self.lacking: tuple[ShardKey, ...] = ()
+        """The history keeper wants the peers of these shards, and finds them in ``history_peers``."""
+        self.history_peers: dict[ShardKey, dict[str, str]] = {}
         self._to_list: dict[LinkId, list[ShardKey]] = {}
         """For each ListShards that is being answered: the shards of its further pages."""
         self._outbox_reads: dict[tuple[LinkId, ShardKey], Ask] = {}
@@ -309,10 +321,14 @@ class NodeCore:
         pong = Pong(message.sent_at, now.clock_ms, load, identity.age, identity.written_ms, faults, reports, unwritten)
         if self.checked.damage:
             pong = replace(pong, damaged=self.repairs.lacking_peers(now))
+        if self.lacking:
+            pong, self.lacking = replace(pong, lacking=self.lacking), ()
         self._pending.sends.append((link, pong))
 
     def _peers(self, link: LinkId, message: Peers, now: Now) -> None:
         self.repairs.hear_of_peers(message, now)
+        if (replica := self.replicas.get(message.shard)) is not None and replica.lacks_history:
+            self.history_peers[message.shard] = message.addresses
 
     def _pulse(self, link: LinkId, message: Pulse, now: Now) -> None:
         self._links.pulsed(link, message, self._meter.expected_ms(now.monotonic_ms), now)
@@ -542,16 +558,31 @@ class NodeCore:
     def page_for(self, shard: ShardKey, after_seq: int, since_ms: int | None) -> LogPage | None:
         """A page of the operation log. None: there is no replica of the shard, or its log is being replaced."""
         replica = self.replicas.get(shard)
-        if replica is None or replica.installing:
+        if replica is None or replica.installing or not replica.has_machine:
             return None
-        return replica.retained.read_page(after_seq, since_ms, replica.durable_seq)
+        return history.read_page(replica, after_seq, since_ms, self.horizon_ms(replica))
+
+    def horizon_ms(self, replica: Replica) -> int:
+        return history.horizon_ms(replica, self._now.clock_ms, self.config.history_ms)
+
+    def share_log(self, share_bytes: int) -> None:
+        """Each replica may keep so much of its log."""
+        for replica in self.replicas.values():
+            replica.retained.share_bytes = share_bytes
+            if replica.retained.size_bytes > share_bytes and has_log_to_trim(replica):
+                replica.retained.trim(replica.checkpoint)
+                self._pending.changed(replica)
+
+    def expire_history(self, replica: Replica) -> None:
+        period_ms = history.period_ms(replica, self.config.history_ms) or history.CATCH_UP_MS
+        self.expire_log(replica.shard, self._now.clock_ms - period_ms)
 
     def expire_log(self, shard: ShardKey, before_unix_ms: int) -> None:
-        """Deletes the committed entries that are older. Raises DamagedError."""
-        if replica := self.replicas.get(shard):
-            if has_log_to_trim(replica):
-                expire_log(replica, replica.retained.seq_before(before_unix_ms, replica.durable_seq))
-            self._pending.changed(replica)
+        """Delete the committed entries that no history since this time needs. Raises DamagedError."""
+        if (replica := self.replicas.get(shard)) and has_log_to_trim(replica):
+            history.expire(replica, before_unix_ms)
+            if is_dirty(replica):
+                self._pending.changed(replica)
 
     # --- restores from a backup ------------------------------------------------------------------------------------
 

@@ -25,6 +25,7 @@ from shadow_nodes.core.shard_clock import ShardClock
 from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, Store
 from shadow_nodes.core.write_buffer import WriteBuffer
 from shadowq.now import Now
+from shadowq.protocol import versions
 from shadowq.protocol.commands import ANSWERED_BY_COMMIT, Entry, Result, Upgrade, decode_entry, encode
 from shadowq.protocol.errors import CorruptError, DamagedError, UnreadableError
 from shadowq.protocol.limits import (
@@ -228,6 +229,10 @@ class Replica:
         return self.clock.too_late(time_ms, self.time_ms, self.unix_offset_ms, now)
 
     @property
+    def lacks_history(self) -> bool:
+        return self.retained.may_lack and self.machine.version >= versions.HISTORY
+
+    @property
     def blank(self) -> bool:
         """It has nothing but its promise: it is new, or the tombstone of a replica that left its set."""
         return self.log.last == LOG_START and not self.installing
@@ -258,7 +263,7 @@ class Replica:
             if self.machine.dead_letters:
                 self.dead_letter_seqs = (*self.dead_letter_seqs, number)[-DEAD_LETTER_ENTRIES_MAX:]
             self.checkpoints.log_bytes += unapplied.size_bytes
-            self.retained.outcomes.add(unapplied.entry, outcomes, self.machine.extra_outcomes)
+            self.retained.outcomes.add(unapplied.entry, outcomes, self.machine.extra_outcomes, self.machine.happened)
             if results is not None:
                 results.add(unapplied.entry, outcomes, self.machine)
 

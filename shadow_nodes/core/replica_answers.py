@@ -91,7 +91,7 @@ def committed_log(replica: Replica, after_seq: int) -> list[LogEntry] | None:
     """Returns the committed entries after a seq, for another node. None: the log begins later."""
     if replica.installing:
         return None if after_seq < replica.install.position.seq else []
-    if after_seq < replica.log.start.seq:
+    if after_seq < replica.log.start.seq or replica.retained.is_far(after_seq):
         return None
     return replica.retained.read(after_seq, replica.durable_seq)
 
@@ -130,4 +130,5 @@ def inspect(
         machine.consumption(shard_ms) if consumption else None,
         end,
         replica.due_seq(shard_ms),
+        replica.lacks_history,
     )

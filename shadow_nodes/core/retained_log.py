@@ -13,19 +13,21 @@ from collections import deque
 import msgspec
 
 from shadow_nodes.core.log_index import LogIndex
-from shadow_nodes.core.logged_outcomes import Outcomes, outcomes_between
+from shadow_nodes.core.logged_outcomes import Outcomes
 from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, Store
 from shadow_nodes.core.write_buffer import WriteBuffer
 from shadowq.protocol.commands import Entry, ShardKey, decode_entry
 from shadowq.protocol.errors import ProtocolError
+from shadowq.protocol.history import Earlier
 from shadowq.protocol.limits import KIB
-from shadowq.protocol.log_pages import EntryOutcomes, LogPage
 from shadowq.protocol.node_messages import LOG_START, Position
 
 COPY_BYTES_MAX = 256 * KIB
 """Entries copied between nodes in one step. 4 MiB would block a node's event loop for 100 ms."""
 LOG_PIECES = 256
-"""The retained log is trimmed in about so many pieces at most, however often the shard has a checkpoint."""
+"""A log of --log-retained-bytes is trimmed in about so many pieces, however often the shard has a checkpoint."""
+LONG_LOG_PIECES = 64
+"""The same for a longer one."""
 SHORT_LOG_BYTES_MAX = 64 * KIB
 """Log bytes that a shard may keep after a checkpoint while the disk is nearly full. A node may have many shards."""
 
@@ -33,6 +35,10 @@ SHORT_LOG_BYTES_MAX = 64 * KIB
 class RetainedLog:
     def __init__(self, shard: ShardKey, store: Store, writes: WriteBuffer, bytes_max: int) -> None:
         self._shard, self._store, self._writes, self._bytes_max = shard, store, writes, bytes_max
+        self.share_bytes = bytes_max
+        """So much of the log may stay: see history_keeper.py."""
+        self.was_cut = False
+        """The log has lost entries for another reason than their age."""
         self.expired_seq = 0
         """The log up to here goes as soon as a checkpoint covers it."""
         self.needed_after: int | None = None
@@ -44,15 +50,51 @@ class RetainedLog:
         self._log = LogIndex(record.log_start, record.last, firsts)
         self._pieces: deque[tuple[Position, int]] = deque()
         """(checkpoint, bytes of the log since the one before), for each checkpoint whose log is kept."""
+        self.size_bytes = 0
+        for seq, size_bytes in self._store.log_sizes(self._shard, record.log_start.seq, record.checkpoint.seq):
+            self._count(self._log.at(seq), size_bytes)
+        self.may_lack = record.log_start != LOG_START
+        """Other replicas may have history from before this log's start."""
         self.outcomes = Outcomes()
+        self.outcomes.first_seq = record.checkpoint.seq + 1
         return self._log
+
+    def _is_one_piece(self, size_bytes: int) -> bool:
+        return size_bytes < max(
+            min(self._bytes_max, self.share_bytes) // LOG_PIECES, self.size_bytes // LONG_LOG_PIECES
+        )
+
+    def _count(self, end: Position, size_bytes: int, *, merges: bool = True) -> None:
+        pieces = self._pieces
+        self.size_bytes += size_bytes
+        if pieces and merges and self._is_one_piece(pieces[-1][1] + size_bytes):
+            size_bytes += pieces.pop()[1]
+        pieces.append((end, size_bytes))
+
+    def prepend(self, earlier: Earlier) -> None:
+        """The store has got these entries."""
+        end, size_bytes = self._log.start, sum(len(one.data) for one in earlier.entries)
+        self.size_bytes += size_bytes
+        if self._pieces and self._is_one_piece(self._pieces[0][1] + size_bytes):
+            end, first_bytes = self._pieces.popleft()
+            size_bytes += first_bytes
+        self._pieces.appendleft((end, size_bytes))
+        self._log.prepend(earlier.start, earlier.entries)
+
+    @property
+    def has_room(self) -> bool:
+        return self.size_bytes < self.share_bytes
+
+    def is_far(self, after_seq: int) -> bool:
+        """Return whether a replica that lacks the entries after this one is quicker with a snapshot."""
+        if self.size_bytes <= self._bytes_max or (self.needed_after is not None and after_seq >= self.needed_after):
+            return False
+        whole = [size_bytes for end, size_bytes in self._pieces if end.seq > after_seq][1:]
+        return sum(whole) > self._bytes_max
 
     def add_piece(self, checkpoint: Position, size_bytes: int, *, frees_space: bool) -> None:
         """A checkpoint is made. For ``frees_space``, see ``trim_log`` of ``make_checkpoint``."""
-        pieces = self._pieces
-        if pieces and not frees_space and pieces[-1][1] + size_bytes < self._bytes_max // LOG_PIECES:
-            size_bytes += pieces.pop()[1]
-        pieces.append((checkpoint, size_bytes))
+        self._count(checkpoint, size_bytes, merges=not frees_space)
         self.trim(checkpoint, 0 if frees_space and size_bytes > SHORT_LOG_BYTES_MAX else 1, forced=frees_space)
 
     def trim(self, checkpoint: Position, kept: int = 1, *, forced: bool = False) -> None:
@@ -60,10 +102,10 @@ class RetainedLog:
 
         ``forced``: the others go even if the log is short, or a copy needs them.
         """
-        retained = sum(size for _, size in self._pieces)
-        while len(self._pieces) > kept and (forced or self._may_trim(retained)):
+        while len(self._pieces) > kept and (forced or self._may_trim()):
             position, size = self._pieces.popleft()
-            retained -= size
+            self.size_bytes -= size
+            self.was_cut, self.may_lack = True, False
             self._writes.pending().trim = position
             self._log.trim(position)
         expired_seq = min(self.expired_seq, checkpoint.seq)
@@ -73,40 +115,31 @@ class RetainedLog:
             self._writes.pending().trim = position = self._log.at(expired_seq)
             self._log.trim(position)
             self._pieces = deque(piece for piece in self._pieces if piece[0].seq > expired_seq)
+            self.size_bytes = sum(size for _, size in self._pieces)
 
-    def _may_trim(self, retained_bytes: int) -> bool:
+    def _may_trim(self) -> bool:
         """Whether the log is too long, and no copy needs its oldest piece."""
         end, _ = self._pieces[0]
         needed = self.needed_after is not None and end.seq > self.needed_after
-        return retained_bytes > self._bytes_max and not needed
+        return self.size_bytes > self.share_bytes and not needed
 
     def read(self, after_seq: int, durable_seq: int) -> list[LogEntry]:
         return self._store.read_log(self._shard, after_seq, durable_seq, COPY_BYTES_MAX)
 
-    def read_page(self, after_seq: int, since_ms: int | None, durable_seq: int) -> LogPage:
-        """The committed log after a seq, with the outcomes of its operations, for people.
+    def chunks(self, after_seq: int, up_to_seq: int) -> list[bytes]:
+        """Return the chunks with the outcomes of these entries, and perhaps others. Raises DamagedError."""
+        stored = self._store.read_outcomes(self._shard, after_seq, up_to_seq)
+        return stored if stored and up_to_seq < self.outcomes.first_seq else stored + self.outcomes.chunks()
 
-        With ``since_ms``, the page begins with the first entry of this time or later. Not during an install.
-        """
-        if since_ms is not None:
-            after_seq = self.seq_before(since_ms, durable_seq)
-        after_seq = max(after_seq, self._log.start.seq)
-        entries = self.read(after_seq, durable_seq)
-        outcomes: list[EntryOutcomes] = []
-        if entries:
-            end_seq = entries[-1].seq
-            chunks = [*self._store.read_outcomes(self._shard, after_seq, end_seq), *self.outcomes.chunks()]
-            outcomes = outcomes_between(chunks, after_seq, end_seq)
-        return LogPage(self._log.start, durable_seq, after_seq, [item.data for item in entries], outcomes)
+    def entry_ms(self, seq: int) -> int:
+        return checked_entry(self._store.read_log(self._shard, seq - 1, seq, 1)[0].data).unix_ms
 
     def seq_before(self, time_ms: int, durable_seq: int) -> int:
         """The seq before the first entry of this time or later, found by binary search."""
         seqs = range(self._log.start.seq + 1, durable_seq + 1)
-
-        def entry_ms(seq: int) -> int:
-            return checked_entry(self._store.read_log(self._shard, seq - 1, seq, 1)[0].data).unix_ms
-
-        return self._log.start.seq + bisect_left(seqs, time_ms, key=entry_ms)
+        if seqs and self.entry_ms(seqs[0]) >= time_ms:
+            return self._log.start.seq
+        return self._log.start.seq + bisect_left(seqs, time_ms, key=self.entry_ms)
 
 
 def checked_entry(data: bytes) -> Entry:

@@ -20,6 +20,7 @@ import msgspec
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.copies import LogEntry as LogEntry  # noqa: PLC0414 - a part of this interface
 from shadowq.protocol.copies import Row as Row  # noqa: PLC0414
+from shadowq.protocol.history import Earlier
 from shadowq.protocol.node_messages import LOG_START, NO_TOKEN, FormerStore, Position, StoreAge, Token
 from shadowq.protocol.recovery import FIRST_STANDING, Standing
 
@@ -32,6 +33,7 @@ UNREAD = b"\xc1unread"
 """The same if the disk does not deliver it: a read error, or a file that is short or missing. It may be intact."""
 NOT_INTACT = (DAMAGED, UNREAD)
 IN_NO_ENTRY = -1
+SAMPLES_MAX, SAMPLE_BYTES = 16, 65_536
 
 
 class ReplicaRecord(msgspec.Struct, frozen=True, gc=False):
@@ -217,6 +219,20 @@ class Store(Protocol):
 
     def log_epochs(self, shard: ShardKey) -> list[Position]:
         """The first position of each token in the log, in order. They tell the token of every entry."""
+
+    def log_sizes(self, shard: ShardKey, after_seq: int, up_to_seq: int) -> Iterator[tuple[int, int]]:
+        """Yield (last seq, bytes of data) for parts of this range of the log. By default, samples tell the bytes."""
+        step = max(1_024, (up_to_seq - after_seq) // SAMPLES_MAX)
+        for seq in range(after_seq, up_to_seq, step):
+            end_seq = min(seq + step, up_to_seq)
+            sizes = [len(one.data) for one in self.read_log(shard, seq, end_seq, SAMPLE_BYTES)]
+            yield end_seq, sum(sizes) * (end_seq - seq) // max(1, len(sizes))
+
+    def prepend(self, shard: ShardKey, position: Position, earlier: Earlier) -> bool:
+        """Extend the log backwards if it begins after ``position``, and return whether it did.
+
+        A crash may undo that. Call it only between writes.
+        """
 
     def read_rows(self, shard: ShardKey, without: Collection[int] = ()) -> Iterable[Row]:
         """The rows of the checkpoint, sorted by (kind, key). Raises UnreadableError if one of them is missing.

@@ -40,6 +40,7 @@ from shadow_nodes.storage.entry_cipher import LARGE_BYTES, is_large, open_entry,
 from shadow_nodes.storage.record_cipher import RecordCipher
 from shadowq.admin.storage import PLAIN
 from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.history import Earlier
 from shadowq.protocol.node_messages import Position
 
 PLAIN_KINDS = frozenset({Kind.MESSAGE, Kind.PAGE, Kind.PASSED_PAGE, Kind.TURN})
@@ -119,6 +120,11 @@ class EncryptedStore:
             cipher = self._sealer()
             entries, rows = _sealed_entries(cipher, shard, entries), _sealed_rows(cipher, shard, rows)
             self.store.rewrite(shard, entries, rows)
+
+    def prepend(self, shard: ShardKey, position: Position, earlier: Earlier) -> bool:
+        with self._lock:
+            entries = _sealed_entries(self._sealer(), shard, earlier.entries)
+            return self.store.prepend(shard, position, replace(earlier, entries=entries))
 
     def rekey(self, shard: ShardKey, entries: list[LogEntry], rows: list[Row]) -> None:
         rows = [row for row in rows if row[0] not in PLAIN_KINDS]

@@ -63,6 +63,8 @@ def _records(stored: bytes, place: bytes, shard: bytes) -> list[tuple[bytes, byt
 
 def open_entry(cipher: RecordCipher, stored: bytes, place: bytes, shard: bytes) -> bytes:
     """As ``RecordCipher.open``."""
+    if not stored.startswith(SPLIT):
+        return cipher.open(stored, place)
     values = [cipher.open(*record) for record in _records(stored, place, shard)]
     return DAMAGED if DAMAGED in values else b"".join(values)
 

@@ -50,7 +50,7 @@ from shadow_nodes.core.store_interface import (
 from shadow_nodes.storage.chunks import RowsByKind, by_kind, first_values, in_chunks
 from shadow_nodes.storage.data_directory import DirectoryLock
 from shadow_nodes.storage.database.sqlite import SqliteDatabase
-from shadow_nodes.storage.log.entry_locations import NOWHERE, AllLogs, LogPlaces, Run
+from shadow_nodes.storage.log.entry_locations import ENTRY_HEAD_BYTES, NOWHERE, AllLogs, LogPlaces, Run
 from shadow_nodes.storage.log.error_correction import corrected
 from shadow_nodes.storage.log.log_part import PART_BYTES_MIN, LogPart, Place, as_parts, parts_at, segment_of
 from shadow_nodes.storage.log.segments import BLOCK_BYTES, Commit, SegmentLog, data_place, place_after
@@ -58,6 +58,7 @@ from shadow_nodes.storage.transitions import after_write, check_erase
 from shadow_nodes.storage.write_buffer import Projection, Unfolded
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.errors import CorruptError, DamagedError, IncompleteError, NoRoomError, UnreadableError
+from shadowq.protocol.history import Earlier
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import LOG_START, NO_TOKEN, Position, Token
 
@@ -522,6 +523,19 @@ class LogStore(Store):
             self._unmovable.clear()
             self._fold()
 
+    def prepend(self, shard: ShardKey, position: Position, earlier: Earlier) -> bool:
+        with self._lock, self.reserve.spared():
+            self._database.check_usable()
+            if (known := self._shards.get(shard)) is None or known.record.log_start != position:
+                return False
+            with self._database.guarding("writing the log"):
+                self._append_again({shard: earlier.entries})
+            known.record = msgspec.structs.replace(known.record, log_start=earlier.start)
+            self._unfolded.setdefault(shard, Unfolded()).outcomes += earlier.outcomes
+            self._unfolded_bytes += sum(len(chunk) for _, chunk in earlier.outcomes)
+            self._fold_soon = True
+            return True
+
     @property
     def has_space_to_reclaim(self) -> bool:
         return (
@@ -607,6 +621,11 @@ class LogStore(Store):
         self._database.check_usable()
         found = self._shards.get(shard)
         return [] if found is None else found.places.epochs(found.record.log_start.seq)
+
+    def log_sizes(self, shard: ShardKey, after_seq: int, up_to_seq: int) -> Iterator[tuple[int, int]]:
+        for run in self._shards[shard].places.runs if shard in self._shards and after_seq < up_to_seq else ():
+            if part := run.part(after_seq + 1, up_to_seq):
+                yield part.end_seq, sum(part.use.values()) - ENTRY_HEAD_BYTES * (part.end_seq + 1 - part.first_seq)
 
     def read_outcomes(self, shard: ShardKey, after_seq: int, up_to_seq: int) -> list[bytes]:
         """It waits for no fold, since the event loop calls it."""

@@ -11,6 +11,8 @@ from collections.abc import Collection, Iterable, Iterator
 from itertools import groupby
 from operator import attrgetter
 
+from msgspec.structs import replace
+
 from shadow_nodes.core.store_interface import (
     LogEntry,
     ReplicaRecord,
@@ -24,6 +26,7 @@ from shadow_nodes.core.store_interface import (
 from shadow_nodes.storage.chunks import first_values, in_chunks
 from shadow_nodes.storage.transitions import after_write, check_erase
 from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.history import Earlier
 from shadowq.protocol.node_messages import Position
 
 
@@ -151,6 +154,14 @@ class MemoryStore(Store):
         for entry in entries:
             state.log[entry.seq - state.log[0].seq] = entry
         state.rows |= {(kind, key): value for kind, key, value in rows}
+
+    def prepend(self, shard: ShardKey, position: Position, earlier: Earlier) -> bool:
+        self._check_usable()
+        if (state := self._shards.get(shard)) is None or state.record.log_start != position:
+            return False
+        state.log.extendleft(reversed(earlier.entries))
+        state.record, state.outcomes = replace(state.record, log_start=earlier.start), earlier.outcomes + state.outcomes
+        return True
 
     def snapshot(self, shard: ShardKey, chunk_bytes: int) -> tuple[ReplicaRecord, Iterator[list[Row]]]:
         """Raises KeyError if the store does not have the shard."""

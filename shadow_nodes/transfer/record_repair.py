@@ -22,7 +22,7 @@ from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.answers import decode_msgpack
 from shadowq.protocol.commands import ShardKey, encode
 from shadowq.protocol.damage import RECORDS_PATH, Supplied, Wanted, is_lost
-from shadowq.protocol.errors import DamagedError, NoRoomError
+from shadowq.protocol.errors import DamagedError, NoRoomError, ProtocolError
 from shadowq.runtime.background_tasks import BackgroundTasks
 
 ROUNDS_MAX = 8
@@ -49,7 +49,7 @@ class RecordRepair:
         wanted = decode_msgpack(await request.read(), Wanted)
         body = encode(self._driver.query(self._repairs.supply, wanted))
         self._driver.wake()
-        return web.Response(body=_with_crc(body))
+        return web.Response(body=with_crc(body))
 
     def start_rounds(self) -> None:
         """Call it often while the store has damage. The shards that have waited longest come first."""
@@ -103,10 +103,16 @@ class RecordRepair:
     async def _ask(self, wanted: Wanted, address: str, answers: Answers) -> None:
         with suppress(OSError, msgspec.MsgspecError):
             status, body = await self._peers.ask(address, "POST", RECORDS_PATH, ANSWER_SECONDS_MAX, body=encode(wanted))
-            if status == HTTPStatus.OK and body == _with_crc(body[:-_CRC_BYTES]):
+            if status == HTTPStatus.OK and body == with_crc(body[:-_CRC_BYTES]):
                 answer = msgspec.msgpack.decode(body[:-_CRC_BYTES], type=Supplied)
                 answers[answer.node] = answer
 
 
-def _with_crc(body: bytes) -> bytes:
+def with_crc(body: bytes) -> bytes:
     return body + crc32(body).to_bytes(_CRC_BYTES, "little")
+
+
+def without_crc(body: bytes) -> bytes:
+    if body != with_crc(data := body[:-_CRC_BYTES]):
+        raise ProtocolError("the answer fails its checksum")
+    return data

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from io import BytesIO
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import aiohttp
 
@@ -23,6 +23,21 @@ ANSWER_BYTES_MAX = 64 * MIB
 _ERRORS = (aiohttp.ClientError, OSError, TimeoutError)
 
 T = TypeVar("T")
+
+
+class Asks(Protocol):
+    """What reading from a node needs of PeerHttp. The single-process server has its node at hand instead."""
+
+    async def ask(
+        self,
+        address: str,
+        method: str,
+        path: str,
+        timeout_s: float,
+        *,
+        body: bytes = b"",
+        query: Mapping[str, str] | None = None,
+    ) -> tuple[int, bytes]: ...
 
 
 class PeerHttp:

@@ -89,6 +89,10 @@ class Settings(Value, frozen=True):
     bytes_max: int = 0
     """The shard's size in bytes; 0: it has none."""
     pause: Pause | None = None
+    history_ms: int | None = None
+    """Since version 6: for how long the queue's history is kept. None leaves that to each node."""
+    held_targets: tuple[str, ...] = ()
+    """Since version 6: the copies for these queues wait in the outbox, because a replay has to come first."""
 
 
 class Content(Value, frozen=True):
@@ -442,6 +446,20 @@ class AcceptRows(Accept, frozen=True, tag=27):
     topic_version: int = 0
 
 
+class Undo(Accept, frozen=True, tag=28):
+    """Since version 6: brings deleted messages back. ``source`` is the shard that had them, under their ``number``.
+
+    Its sender has read this log up to ``seen_seq``, and so knows which were brought back before. If another Undo has
+    come since, this one is refused as OUTDATED. Otherwise the result is ``Reached``, with the seq of its entry.
+    """
+
+    seen_seq: int = 0
+
+
+class EraseHistory(Value, frozen=True, tag=29):
+    """Since version 6: the log up to here can no longer be read, and replicas delete it."""
+
+
 class Settle(Value, frozen=True, tag=11):
     """The targets have committed all outbox messages up to number ``through``: delete them, unblock their groups.
 
@@ -630,6 +648,8 @@ Command = (
     | Seal
     | Accept
     | AcceptRows
+    | Undo
+    | EraseHistory
     | Settle
     | Forget
     | Redrive
@@ -765,7 +785,7 @@ class Refusal(enum.IntEnum):
     SKIPPED = 61
     """The entry was invalid when another attempt stored the rest of its batch."""
     OUTDATED = 62
-    """Only for people who read the log: the result was Outdated."""
+    """See Undo. For people who read the log, it also stands for the result Outdated."""
 
 
 class Refused(Value, frozen=True, tag=20):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from functools import lru_cache
 
 SESSION_BITS = 60
@@ -12,6 +13,7 @@ INDEX_BITS = 7
 NOTICE_COUNTER = 1 << (COUNTER_BITS - 1)
 """No session counts so far. Before version 5, a notice has the id of its task, with this added to the counter."""
 
+is_message_id = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-8[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}").fullmatch
 _BYTES = [f"{byte:02x}" for byte in range(256)]
 
 

@@ -107,6 +107,7 @@ MOVED_PER_ENTRY_BYTES_MAX = 16 * MIB
 
 # --- replicas ------------------------------------------------------------------------------------------------------
 
+HISTORY_SECONDS_DEFAULT, HISTORY_SECONDS_MAX = 14 * 86_400, 365 * 86_400
 LOG_RETAINED_BYTES_DEFAULT = 64 * MIB
 """Per shard: log entries kept although a checkpoint covers them, for catching up, audits and replays."""
 CHECKPOINT_ROWS_MAX = 2_000

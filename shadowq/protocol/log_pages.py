@@ -9,6 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from shadowq.protocol.commands import Items, Reached, Redriven, Refused, Sent, Value
+from shadowq.protocol.history import Happened
 from shadowq.protocol.node_messages import Position
 from shadowq.protocol.value import peer_decoder
 
@@ -29,7 +30,7 @@ class Taken(Value, frozen=True, tag=42):
     skipped: int
 
 
-OperationOutcome = Refused | Sent | Items | Redriven | Reached | Given | Repeated | Taken
+OperationOutcome = Refused | Sent | Items | Redriven | Reached | Given | Repeated | Taken | Happened
 EntryOutcomes = tuple[int, list[tuple[int, OperationOutcome]]]
 """An entry's seq, and (index, outcome) of each of its operations that has an outcome."""
 
@@ -45,6 +46,10 @@ class LogPage(Value, frozen=True):
     """``entries`` begin after this seq: the requested one, or the log's beginning if that is later."""
     entries: list[bytes]
     outcomes: list[EntryOutcomes]
+    horizon_ms: int = 0
+    """The history is complete after this Unix time, or since the queue was created if it is 0."""
+    erased_seq: int = 0
+    """No replica may show the entries up to here, although one that lags does not know it."""
 
 
 encode_page = msgspec.msgpack.Encoder().encode

@@ -316,7 +316,7 @@ class ListSources(Value, frozen=True, tag=61):
 
 
 class Peers(Value, frozen=True, tag=18):
-    """The answer to ``Pong.damaged``: the addresses of the shard's other members, by node. "": it has none."""
+    """For ``Pong.damaged`` and ``lacking``: the addresses of the shard's other members, by node, or "" for none."""
 
     shard: ShardKey
     addresses: dict[str, str]
@@ -422,6 +422,8 @@ class Pong(Value, frozen=True, tag=41):
     """The entries that have come over this link and wait for the disk."""
     damaged: tuple[ShardKey, ...] = ()
     """Shards for whose repair the node needs Peers; TROUBLED_SHARDS_MAX at most."""
+    lacking: tuple[ShardKey, ...] = ()
+    """The same for shards whose history it wants to copy."""
 
 
 class Fenced(Value, frozen=True, tag=42):
@@ -680,6 +682,7 @@ class Inspection(Value, frozen=True):
     """It is requested with ``queue``."""
     due_seq: int = 0
     """The entries up to here are committed and at least LAG_MS_MAX old."""
+    copies_history: bool = False
 
 
 class Inspected(Value, frozen=True, tag=52):

@@ -28,6 +28,7 @@ ATTRIBUTES_MAX = 100
 """Of one message. SNS states no limit but that of the size."""
 COPY_BYTES_MAX = 2 * MESSAGE_BYTES_MAX + 64 * KIB
 """No envelope is larger, even if each character of its message is escaped."""
+REPLAYED = "Replayed"
 NO_SIGNATURE = base64.b64encode(b"ShadowQ does not sign messages.").decode()
 """Parsers of envelopes demand the fields of a signature. No verification accepts this one."""
 
@@ -36,7 +37,7 @@ def is_topic(queue_name: str) -> bool:
     return queue_name.startswith(TOPIC_PREFIX)
 
 
-def copy_for(target: str, message: OutboxMessage, unix_offset_ms: int) -> OutboxMessage:
+def copy_for(target: str, message: OutboxMessage, unix_offset_ms: int, *, is_replay: bool = False) -> OutboxMessage:
     """The message of an outbox, with its whole content, as it travels to one of its targets."""
     if not message.recipients:
         return message
@@ -44,26 +45,31 @@ def copy_for(target: str, message: OutboxMessage, unix_offset_ms: int) -> Outbox
     content, identity, heading = message.content, message.message_id, message.heading
     if heading is not None or message.reason:
         # As in SNS, each copy has an id of its own: several may meet in one dead-letter queue.
-        identity = derived_id(f"{identity} {message.number} {target}".encode())
+        identity = id_of_copy(identity, message.number, target)
     if heading is not None:
         if subscription and content.sender_id not in STAND_IN_SENDERS:
-            body = _envelope(message, heading, subscription, message.sent_ms + unix_offset_ms)
+            body = _envelope(message, heading, subscription, message.sent_ms + unix_offset_ms, is_replay)
             content = replace(content, body=body, attributes=b"")
+        elif is_replay:
+            content = _with_attribute(content, REPLAYED, "true")
         if heading.sequence_number and not target.endswith(".fifo"):
             content = replace(content, group_id="", deduplication_id="")
     if message.reason:
-        content = _with_reason(content, message.reason)
+        story = msgspec.json.encode({"reason": message.reason, "failures": []}).decode()  # as of a failed task
+        content = _with_attribute(content, FAILURE_ATTRIBUTE, story)
     return replace(message, message_id=identity, content=content, target=target, recipients=(), heading=None)
 
 
-def _with_reason(content: Content, reason: str) -> Content:
-    """The attribute has the same form as that of a failed task."""
-    story = msgspec.json.encode({"reason": reason, "failures": []}).decode()
-    attributes = decode_attributes(content.attributes) if content.attributes else []
-    return replace(content, attributes=encode(sorted([*attributes, (FAILURE_ATTRIBUTE, "String", story)])))
+def id_of_copy(identity: tuple[int, int, int], number: int, target: str) -> tuple[int, int, int]:
+    return derived_id(f"{identity} {number} {target}".encode())
 
 
-def _envelope(message: OutboxMessage, heading: Heading, subscription: str, unix_ms: int) -> str:
+def _with_attribute(content: Content, name: str, value: str) -> Content:
+    others = [one for one in (decode_attributes(content.attributes) if content.attributes else ()) if one[0] != name]
+    return replace(content, attributes=encode(sorted([*others, (name, "String", value)])))
+
+
+def _envelope(message: OutboxMessage, heading: Heading, subscription: str, unix_ms: int, is_replay: bool) -> str:
     site = f"https://sns.{heading.topic_arn.split(':')[3]}.amazonaws.com"
     fields: dict[str, object] = {"Type": "Notification", "MessageId": message_id(*message.message_id)}
     if heading.sequence_number:
@@ -77,6 +83,8 @@ def _envelope(message: OutboxMessage, heading: Heading, subscription: str, unix_
         certificate = f"{site}/SimpleNotificationService-{'0' * 32}.pem"
         fields |= {"SignatureVersion": "1", "Signature": NO_SIGNATURE, "SigningCertURL": certificate}
     fields["UnsubscribeURL"] = f"{site}/?Action=Unsubscribe&SubscriptionArn={heading.topic_arn}:{subscription}"
+    if is_replay:
+        fields[REPLAYED] = "true"
     if message.content.attributes:
         attributes = decode_attributes(message.content.attributes)
         fields["MessageAttributes"] = {name: {"Type": kind, "Value": value} for name, kind, value in attributes}

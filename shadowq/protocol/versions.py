@@ -51,6 +51,8 @@ RECORDED_REVOCATIONS = 6
 """etcd records which access keys and operators were revoked (metadata/revocations.py)."""
 RELAYED_ROWS = 6
 """Queues and topics take the rows of a database's outbox (AcceptRows)."""
+HISTORY = 6
+"""Replicas note events, keep a queue's history for its own time, and undo deletes (history.py, Undo, EraseHistory)."""
 
 
 class WrongReleaseError(ProtocolError):

@@ -27,6 +27,7 @@ from tests.releases import Release, load_releases, python_of, unpack
 from tests.unit.shadow_nodes.core.machine.histories import RETENTION_MS, Histories, dense_steps
 from tests.unit.shadow_nodes.core.machine.row_histories import RowHistories
 from tests.unit.shadow_nodes.core.machine.task_histories import TaskHistories
+from tests.unit.shadow_nodes.core.machine.undo_histories import UndoHistories
 
 HISTORIES = 40
 FURTHER_HISTORIES = 20
@@ -39,6 +40,8 @@ WORKFLOW_HISTORIES, TOPIC_HISTORIES, PAUSE_HISTORIES = 24, 12, 12
 """Since version 5."""
 ROW_HISTORIES = 16
 """Since version 6. Every fourth one is a topic's."""
+UNDO_HISTORIES = 12
+"""Since version 6."""
 LARGE_MESSAGES = 80
 STEPS = 60
 DIGEST_EVERY = 20
@@ -85,7 +88,7 @@ def record(version: int, tree: Path) -> None:
     logs = [log.entries for log in load(version)] if _releases_of(version) else []
     count = HISTORIES + FURTHER_HISTORIES * (version > 1) + RETRY_HISTORIES * (version > 2)
     count += LOAN_HISTORIES * (version > 3) + (WORKFLOW_HISTORIES + TOPIC_HISTORIES + PAUSE_HISTORIES) * (version > 4)
-    count += ROW_HISTORIES * (version > 5)
+    count += (ROW_HISTORIES + UNDO_HISTORIES) * (version > 5)
     logs += [make_log(version, seed) for seed in range(len(logs), count)]
     recorded = [RecordedLog(log, found) for log, found in zip(logs, compute(version, logs, tree), strict=True)]
     path_of(version).write_bytes(gzip.compress(msgspec.msgpack.encode(recorded), mtime=0))
@@ -96,7 +99,9 @@ def make_log(version: int, seed: int) -> list[bytes]:
     seen, machine = Histories(fifo=bool(seed % 2)), Machine()
     is_large = seed == HISTORIES + FURTHER_HISTORIES - 1
     first_with_topics = HISTORIES + FURTHER_HISTORIES + RETRY_HISTORIES + LOAN_HISTORIES + WORKFLOW_HISTORIES
-    if seed >= first_with_topics + TOPIC_HISTORIES + PAUSE_HISTORIES:
+    if seed >= first_with_topics + TOPIC_HISTORIES + PAUSE_HISTORIES + ROW_HISTORIES:
+        seen = UndoHistories(seed % 3 == 0, chance, machine)
+    elif seed >= first_with_topics + TOPIC_HISTORIES + PAUSE_HISTORIES:
         seen = (RowHistories if seed % 4 else TopicRowHistories)(seed % 3 == 0, chance, machine)
     elif seed >= first_with_topics + TOPIC_HISTORIES:
         seen = PauseHistories(seed % 4 == 0, chance, machine)

@@ -16,6 +16,7 @@ from shadowq.protocol import versions
 from shadowq.protocol.attribute_filters import has_attributes
 from shadowq.protocol.commands import Content, Heading, OutboxMessage, Published, Recipient
 from shadowq.protocol.damage import is_lost
+from shadowq.protocol.history import Fate
 from shadowq.protocol.ids import NOTICE_COUNTER, derived_id, message_id
 from shadowq.protocol.tasks import Status
 
@@ -38,6 +39,7 @@ def copy_to_subscribers(state: State, message: Message, content: Content) -> Non
 def publish_to_topic(state: State, published: Published, identity: tuple[int, int, int]) -> int:
     """Returns the message's key, which is its sequence number."""
     key = state.table.take_key()
+    state.table.events.append((Fate.ARRIVED, key, identity, ""))
     content = Content(*astuple(published)[: len(Content.__struct_fields__)])
     heading = replace(published.heading, sequence_number=key) if state.settings.fifo else published.heading
     _copy(state, identity, content, tuple([one for one in published.recipients if not one.refusal]), heading)

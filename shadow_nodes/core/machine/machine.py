@@ -54,6 +54,7 @@ from shadow_nodes.core.store_interface import Row, RowChanges
 from shadowq.protocol import versions
 from shadowq.protocol.browsing import Browse, Browsed
 from shadowq.protocol.commands import (
+    NO_END,
     NO_END_MS,
     Accept,
     AcceptRows,
@@ -67,6 +68,7 @@ from shadowq.protocol.commands import (
     Delete,
     Describe,
     Entry,
+    EraseHistory,
     Export,
     Forget,
     ListBars,
@@ -99,9 +101,11 @@ from shadowq.protocol.commands import (
     Summary,
     TaskOffer,
     Tick,
+    Undo,
     Upgrade,
 )
 from shadowq.protocol.errors import DamagedError
+from shadowq.protocol.history import ERASED, NO_IDENTITY, Event, Fate, Happened
 from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX, RESULTS_BYTES_MAX
 from shadowq.protocol.log_pages import OperationOutcome, Repeated, Taken
 from shadowq.protocol.node_messages import LOG_START, Consumption, Position
@@ -109,6 +113,8 @@ from shadowq.protocol.prerelease import ATTEMPT as PRERELEASE_ATTEMPT
 from shadowq.protocol.topics import copy_for
 
 _SENDS_SINCE = {Submit: log_versions.TASKS, TaskOffer: log_versions.TASKS, Publish: log_versions.TOPICS}
+OLDEST_KNOWN_MS = 10_000
+"""The time of the oldest message is looked up this often. An outdated one is only too early."""
 _SEALED = Refused(Refusal.SEALED)
 _REPEATED = Repeated()
 _SESSION_PASSED = Refused(Refusal.SESSION_PASSED)
@@ -125,6 +131,9 @@ class Machine:
         self.extra_outcomes: list[tuple[Command, OperationOutcome]] = []
         """Outcomes of the last entry's operations that say more than their results. Only for people who read the
         log."""
+        self.happened: Happened | None = None
+        """What the last entry has done to messages. It is only for the history, and None before version 6."""
+        self._eventful_ms = self._oldest_ms = self._oldest_until_ms = 0
         self.dead_letters: list[tuple[int, int]] = []
         """(index, number) of each receive in the last entry that made dead letters: the last one's outbox number."""
         self._applied_since_checkpoint = False
@@ -187,6 +196,22 @@ class Machine:
         """When each source of an Accept or a Repair was last used."""
         return self._state.accepted.used_ms
 
+    def position_of(self, source: str) -> int:
+        return self._base.accepted.last_of(source)
+
+    @property
+    def eventful_unix_ms(self) -> int:
+        """No applied entry after this time has events."""
+        return self._eventful_ms or self._base.now_ms + self.unix_offset_ms
+
+    @property
+    def oldest_unix_ms(self) -> int:
+        """None of the present messages has arrived before this time. Raises DamagedError."""
+        state = self._state
+        key = state.index.tasks.first() if state.task_mode else None
+        of_tasks_ms = state.now_ms if key is None else state.index.tasks[key].sent_ms
+        return min(of_tasks_ms, state.table.oldest_ms() or of_tasks_ms) + state.unix_offset_ms
+
     # --- entries
 
     def apply(self, entry: Entry, *, wants_results: bool = True) -> list[Result | None]:
@@ -199,11 +224,24 @@ class Machine:
         assert entry.epoch >= self.applied.epoch, f"epoch {entry.epoch} after {self.applied.epoch}"
         if self._run is not None and self._run.take(self._base, entry):
             self.applied = Position(entry.epoch, entry.seq, entry.attempt)
+            key, (send,) = self._base.table.next_key + len(self._run.sends) - 1, entry.operations
+            self._note(entry, [(Fate.ARRIVED, key, (entry.sessions[0].id, send.counter, 0), "")])
             return [None]
+        state = self._state
+        if entry.now_ms >= self._oldest_until_ms and state.version >= versions.HISTORY:
+            self._oldest_ms, self._oldest_until_ms = self.oldest_unix_ms, entry.now_ms + OLDEST_KNOWN_MS
+        self._eventful_ms, state.table.events, state.outbox.events = self.eventful_unix_ms, [], []
         results = self._apply_alone(entry, wants_results)
+        self._note(entry, state.table.events + state.outbox.events)
         if plain_send(entry) is not None and results[0] is None and not self.extra_outcomes:
             self._run = SendRun(entry)
         return results
+
+    def _note(self, entry: Entry, events: list[Event]) -> None:
+        has_history = self._base.version >= versions.HISTORY
+        self.happened = Happened(events, self._oldest_ms, self._eventful_ms) if has_history else None
+        if events:
+            self._eventful_ms = entry.now_ms + entry.unix_offset_ms
 
     def _apply_alone(self, entry: Entry, wants_results: bool = True) -> list[Result | None]:
         state, now_ms = self._state, entry.now_ms
@@ -321,6 +359,14 @@ class Machine:
                 reached, outcomes = relayed_rows.accept_rows(state, command)
                 self.extra_outcomes.append((command, outcomes))
                 return reached
+            case Undo() | EraseHistory() if state.sealed or state.version < versions.HISTORY:
+                return _SEALED if state.sealed else Refused(Refusal.NOT_UPGRADED)
+            case Undo():
+                if size_limits.is_reached(state):
+                    return Refused(Refusal.FULL)
+                return sending.undo(state, command, session, counter, self.applied.seq + 1)
+            case EraseHistory():
+                state.accepted.take(ERASED, self.applied.seq + 1, state.now_ms)
             case Accept(after=int(after)):
                 if command.messages and size_limits.is_reached(state):
                     return Refused(Refusal.FULL)
@@ -354,7 +400,11 @@ class Machine:
             case Purge():
                 retries.once(state, command.call, lambda: retention_and_purge.purge(state))
             case Configure():
+                asked_ms = state.settings.history_ms
                 settings_and_upgrade.configure(state, command)
+                state.table.events.append((Fate.CONFIGURED, command.queue.version, NO_IDENTITY, ""))
+                if (asked_ms == 0) != (state.settings.history_ms == 0):
+                    state.accepted.take(ERASED, self.applied.seq + 1, state.now_ms)
             case Restore():
                 restore(state, command)
             case Seal():
@@ -362,6 +412,8 @@ class Machine:
             case Open() | Note():
                 settings_and_upgrade.note_replica_set(state, command.replica_set, session)
             case Upgrade():
+                if state.version < versions.HISTORY <= command.version and self.applied != LOG_START:
+                    state.table.events.append((Fate.BEGUN, 0, NO_IDENTITY, ""))
                 self.upgraded |= command.version > state.version and self.applied != LOG_START
                 settings_and_upgrade.upgrade(state, command)
         return None
@@ -482,7 +534,8 @@ class Machine:
 
     def read_lanes(self, after: Mapping[str, int], limit: int) -> tuple[int, Iterator[OutboxMessage]]:
         """See ``Outbox.fronts``. Returns how many messages there are, or more than ``limit``, and the first of them."""
-        found = list(islice(self._state.outbox.fronts(after), limit + 1))
+        held = dict.fromkeys(self.settings.held_targets, NO_END)
+        found = list(islice(self._state.outbox.fronts({**after, **held}), limit + 1))
         return len(found), (copy_for(target, whole(one), self.unix_offset_ms) for target, one in found[:limit])
 
     def outbox_targets(self) -> set[str]:

@@ -33,6 +33,7 @@ from shadow_nodes.core.store_interface import LateRow, RowChanges
 from shadowq.protocol.commands import NO_END, OUTSIDE, Content, LaneTotals, OutboxMessage, Recipient, memory_bytes
 from shadowq.protocol.damage import lost_content
 from shadowq.protocol.errors import UnreadableError
+from shadowq.protocol.history import Event, Fate
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.limits import MIB
 
@@ -53,6 +54,8 @@ class Outbox:
         self._dead_letters_block = version < log_versions.NONBLOCKING_DEAD_LETTERS
         self._has_stand_ins = version >= log_versions.LOST_MESSAGES
         self.id = id_
+        self.events: list[Event] = []
+        """What the present entry has put here. It is no part of the state."""
         self.messages: OrderedDict[int, OutboxMessage] = OrderedDict()
         self.lanes: dict[str, deque[int]] = {}
         """The numbers that wait for each target. No lane is empty."""
@@ -86,6 +89,9 @@ class Outbox:
 
     def put(self, message: OutboxMessage, fifo: bool) -> None:
         assert message.number == self.next
+        fate = Fate.COPIED if message.copy else Fate.MOVED if message.redriven else Fate.DEAD_LETTERED
+        targets = message.target or " ".join([one.queue for one in message.recipients])
+        self.events.append((fate, message.number, message.message_id, targets))
         self.next += 1
         self._count_unwritten(message.content, 1)
         self._add(message, fifo)

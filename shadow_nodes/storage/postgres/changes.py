@@ -14,6 +14,7 @@ from functools import partial
 
 import msgspec
 
+from shadow_nodes.core.log_index import token_starts
 from shadow_nodes.core.store_interface import (
     LateRow,
     LogEntry,
@@ -43,6 +44,7 @@ from shadow_nodes.storage.postgres.tables import (
 )
 from shadow_nodes.storage.transitions import after_write, apply_changes, check_erase
 from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.history import Earlier
 from shadowq.protocol.node_messages import Position
 
 PUT_SHARD = "INSERT INTO shadowq.shards VALUES ($1, $2, $3) ON CONFLICT (shard) DO UPDATE SET space = $2, record = $3"
@@ -154,6 +156,16 @@ class Changes:
     def rewrite(self, key: ShardKey, entries: list[LogEntry], rows: list[Row]) -> None:
         logged = [(ENTRIES, entry.seq, msgspec.msgpack.encode(entry)) for entry in entries]
         self._put(self._catalog.shards[key], logged + rows)
+
+    def prepend(self, key: ShardKey, position: Position, earlier: Earlier) -> bool:
+        if (before := self._catalog.shards.get(key)) is None or before.record.log_start != position:
+            return False
+        record = msgspec.structs.replace(before.record, log_start=earlier.start)
+        epochs = token_starts(earlier.entries, before.epochs)
+        shard = self._shards[key] = Shard(record, before.space, epochs, dict(before.floors))
+        self._put(shard, [(ENTRIES, entry.seq, msgspec.msgpack.encode(entry)) for entry in earlier.entries])
+        self._put(shard, [(OUTCOMES, seq, chunk) for seq, chunk in earlier.outcomes])
+        return True
 
     def stage(self, key: ShardKey, number: int, checkpoint: Position, rows: list[Row]) -> None:
         staged_number, staged = self._staged_of(key)

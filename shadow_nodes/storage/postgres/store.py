@@ -34,6 +34,7 @@ from shadow_nodes.storage.postgres.mark import Mark
 from shadow_nodes.storage.postgres.tables import ENTRIES, KEY_END, KEY_MIN, OUTCOMES, Phase, Shard, scan
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.errors import CorruptError, DamagedError, NoRoomError, ShadowQError, UnreadableError
+from shadowq.protocol.history import Earlier
 from shadowq.protocol.node_messages import Position
 
 POLL_SECONDS = 0.5
@@ -113,6 +114,10 @@ class PostgresStore(Store):
     def rewrite(self, shard: ShardKey, entries: list[LogEntry], rows: list[Row]) -> None:
         with self._transaction() as changes:
             changes.rewrite(shard, entries, rows)
+
+    def prepend(self, shard: ShardKey, position: Position, earlier: Earlier) -> bool:
+        with self._transaction() as changes:
+            return changes.prepend(shard, position, earlier)
 
     def stage(self, shard: ShardKey, number: int, checkpoint: Position, rows: list[Row]) -> None:
         with self._transaction() as changes:

@@ -24,6 +24,7 @@ from shadow_nodes.core.machine.backlog.message import FRESH, Delivery, Message, 
 from shadow_nodes.core.machine.checkpoints.rows import Kind, Page, RowReader
 from shadow_nodes.core.machine.ordering.order import Container
 from shadowq.protocol.commands import Content, memory_bytes, total_memory_bytes
+from shadowq.protocol.history import NO_IDENTITY, Event, Fate
 from shadowq.protocol.limits import MIB
 
 _KEY = attrgetter("key")
@@ -48,6 +49,8 @@ class MessageTable:
     _rows: RowReader
     messages: dict[int, Message] = field(default_factory=dict)
     """The window, in no particular order."""
+    events: list[Event] = field(default_factory=list)
+    """What the present entry has done to messages. It is no part of the state."""
     next_key: int = 1
     purged_below: int = 1
     """Messages with a smaller key were deleted by a purge."""
@@ -119,6 +122,7 @@ class MessageTable:
         session, counter, index = message_id
         key = self.next_key
         self.next_key = key + 1
+        self.events.append((Fate.ARRIVED, key, message_id, ""))
         if content.sender_id:
             force_setattr(content, "sender_id", self._shared_sender(content.sender_id))
         self._new[key] = content
@@ -200,8 +204,12 @@ class MessageTable:
             self.dead_letters.append(message.key)
             self.dead_letters_count += 1
 
-    def drop(self, message: Message) -> None:
+    def note(self, fate: Fate, message: Message, detail: str = "") -> None:
+        self.events.append((fate, message.key, (message.session, message.counter, message.index), detail))
+
+    def drop(self, message: Message, fate: Fate = Fate.REMOVED, detail: str = "") -> None:
         """Deletes a message of the window, or one that was taken out of the tail."""
+        self.note(fate, message, detail)
         key = message.key
         self.held_bytes -= message.size_bytes
         if self.messages.pop(key, None) is not None and message.source:
@@ -217,6 +225,7 @@ class MessageTable:
 
     def drop_from_tail(self, rows: Page) -> None:
         """As ``enter`` and then ``drop``, for messages that were taken out of the tail."""
+        self.events += [(Fate.REMOVED, key, (row.session, row.counter, row.index), "") for key, row in rows]
         self.held_bytes -= sum(row.size_bytes for _, row in rows)
         stored = [key for key, _ in rows if key < self.checkpoint_key]
         self.deleted += stored
@@ -291,6 +300,7 @@ class MessageTable:
         self.without_row.clear()
         self._new = {}
         self.contents_bytes = self.held_bytes = 0
+        self.events.append((Fate.PURGED, self.next_key, NO_IDENTITY, str(count)))
         self.purged_below = self.next_key
 
     def free_garbage(self) -> None:

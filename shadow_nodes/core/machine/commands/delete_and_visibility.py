@@ -12,6 +12,7 @@ from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import completion, dequeue, enqueue
 from shadow_nodes.core.machine.tasks.task_index import Task
 from shadowq.protocol.commands import ChangeVisibility, Delete, Items, Refusal
+from shadowq.protocol.history import Fate
 from shadowq.protocol.limits import VISIBILITY_TIMEOUT_MAX_MS
 from shadowq.protocol.tasks import TAKEN_ELSEWHERE, Phase
 
@@ -44,7 +45,7 @@ def delete(state: State, command: Delete) -> Items | None:
                     state, message, Phase.DONE, result=command.results[len(outcomes)] if command.results else ""
                 )
             else:
-                table.drop(message)
+                table.drop(message, Fate.DELETED)
                 order.remove(message, now_ms)
         else:
             completion.keep_cancelled(state, key, number, 0)

@@ -9,7 +9,21 @@ from shadow_nodes.core.machine.idempotency import fifo_deduplication, retries
 from shadow_nodes.core.machine.idempotency.call_log import Record, SentItem
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import dependencies, enqueue, names
-from shadowq.protocol.commands import Accept, Content, Publish, Published, Recur, Refusal, Send, Sent, Submit
+from shadowq.protocol.commands import (
+    Accept,
+    Content,
+    Publish,
+    Published,
+    Reached,
+    Recur,
+    Refusal,
+    Refused,
+    Send,
+    Sent,
+    Submit,
+    Undo,
+)
+from shadowq.protocol.history import UNDONE, Fate
 from shadowq.protocol.limits import VISIBILITY_TIMEOUT_MAX_MS
 
 SWEPT_PER_SEND_MAX = 20
@@ -54,7 +68,9 @@ def _send_standard(state: State, command: Send, session: int, counter: int) -> S
     if not isinstance(command, Submit):
         is_plain = len(command.messages) > 1 and type(command) is not Publish
         if is_plain and only_stores(state) and ask_for_nothing(command.messages):
-            memory_window.add_visible(state, state.table.make_visible(command.messages, session, counter, state.now_ms))
+            made = state.table.make_visible(command.messages, session, counter, state.now_ms)
+            state.table.events += [(Fate.ARRIVED, one.key, (session, counter, one.index), "") for one in made]
+            memory_window.add_visible(state, made)
             return None
         for index, content in enumerate(command.messages):
             _add(state, content, (session, counter, index), batch)
@@ -119,7 +135,7 @@ def _add(state: State, content: Content, message_id: tuple[int, int, int], batch
     if settings.subscribers and state.version >= log_versions.TASKS:
         fan_out.copy_to_subscribers(state, message, content)
         if not settings.keeps_originals:
-            state.table.drop(message)
+            state.table.drop(message, detail="copied")
             return message.key
     if state.task_mode:
         enqueue.add(state, message, batch)
@@ -189,7 +205,7 @@ def accept(state: State, command: Accept, session: int, counter: int) -> int:
     """
     now_ms, fifo = state.now_ms, state.settings.fifo
     ahead_ms = state.unix_offset_ms if state.version < log_versions.SHARD_TIME else _ahead_ms(state, command)
-    last = state.accepted.last_of(command.source)
+    last = 0 if type(command) is Undo else state.accepted.last_of(command.source)
     skipped = 0
     batch: dependencies.Batch = []
     for index, message in enumerate(command.messages):
@@ -207,12 +223,25 @@ def accept(state: State, command: Accept, session: int, counter: int) -> int:
         delivery = _first_delivery(state, message.content) if message.copy else FRESH
         if not source:
             enqueue.need_task_mode(state, message.content)
+        key = state.table.next_key
         enqueue.add(state, state.table.make(message.content, message_id, sent_ms, source, delivery, past=past), batch)
+        if message_id != message.message_id:
+            state.table.events.append((Fate.RENAMED, key, message.message_id, ""))
         last = message.number
     dependencies.link(state, batch)
-    if last > state.accepted.last.get(command.source, 0):  # the next restore needs a restored outbox's full name
+    # The next restore needs a restored outbox's full name.
+    if type(command) is not Undo and last > state.accepted.last.get(command.source, 0):
         state.accepted.take(command.source, last, now_ms)
     return skipped
+
+
+def undo(state: State, command: Undo, session: int, counter: int, seq: int) -> Refused | Reached:
+    """The caller has checked that the queue has room. ``seq`` is that of the present entry."""
+    if state.accepted.last_of(UNDONE) > command.seen_seq:
+        return Refused(Refusal.OUTDATED)
+    state.accepted.take(UNDONE, seq, state.now_ms)
+    accept(state, command, session, counter)
+    return Reached(seq, len(command.messages))
 
 
 def _ahead_ms(state: State, command: Accept) -> int:

@@ -17,6 +17,7 @@ from shadow_nodes.core.machine.tasks.status import look_up, status_of
 from shadow_nodes.core.machine.tasks.task_index import Task, is_placeholder
 from shadowq.protocol import versions
 from shadowq.protocol.commands import Cancel, Items, Refusal
+from shadowq.protocol.history import BY_OPERATOR, Fate
 from shadowq.protocol.limits import VISIBILITY_TIMEOUT_MAX_MS
 from shadowq.protocol.tasks import Action, Phase, Status, releases_dependents
 
@@ -30,7 +31,10 @@ def end(state: State, task: Task, phase: Phase, reason: str = "", result: str = 
         index.dead_letters.pop((task.group_id, key))
     for other in task.waits_for:
         index.dependents.pop((other, key))
-    state.table.drop(task)
+    if phase is Phase.DONE or (phase is Phase.CANCELLED and reason == BY_OPERATOR):
+        state.table.drop(task, Fate.DELETED, reason or task.consumer)
+    else:
+        state.table.drop(task, Fate.CANCELLED if phase is Phase.CANCELLED else Fate.REMOVED, phase.text)
 
 
 def _conclude(state: State, task: Task, phase: Phase, reason: str = "", result: str = "") -> None:
@@ -77,6 +81,7 @@ def _cancel_one(state: State, found: Task | Status | None, running: bool) -> Ref
     if isinstance(found, Task) and (running or found.phase is not Phase.IN_FLIGHT):
         if _holds_others_back(state, found):
             _conclude(state, found, Phase.CANCELLED)
+            state.table.note(Fate.CANCELLED, found)
             found.id, found.unique_key, found.cancelled = "", "", 1
             state.index.tasks.put(found.key, found)
         else:

@@ -17,9 +17,8 @@ from shadow_nodes.core.machine.tasks.task_index import Task
 from shadow_nodes.core.machine.tasks.timers import OUTBOX_FULL_MESSAGES
 from shadowq.protocol import versions
 from shadowq.protocol.commands import Act, Items, Refusal, Refused, Repair
+from shadowq.protocol.history import BY_OPERATOR
 from shadowq.protocol.tasks import Phase
-
-REASON = "an operator"
 
 
 def repair(state: State, command: Repair) -> Items | Refused:
@@ -54,10 +53,10 @@ def _repair_one(state: State, command: Repair, key: int, number: int) -> Refusal
     elif _passes_over(state, task, command.job):
         return Refusal.NOT_WAITING
     elif command.act is Act.DELETE:
-        completion.end(state, task, Phase.CANCELLED, REASON)
+        completion.end(state, task, Phase.CANCELLED, BY_OPERATOR)
     else:
         state.outbox.put(state.outbox_message(task, command.target, redriven=True), state.settings.fifo)
-        completion.end(state, task, Phase.MOVED, REASON)
+        completion.end(state, task, Phase.MOVED, BY_OPERATOR)
     return None
 
 

@@ -17,6 +17,7 @@ from shadow_nodes.core.machine.tasks.task_index import Task
 from shadow_nodes.core.machine.tasks.timers import OUTBOX_FULL_MESSAGES
 from shadowq.protocol import versions
 from shadowq.protocol.commands import Items, Refusal, Refused, Report
+from shadowq.protocol.history import Fate
 from shadowq.protocol.tasks import Action, Course, Phase, WorkReport
 
 
@@ -36,6 +37,8 @@ def _report_one(state: State, key: int, number: int, report: WorkReport) -> Refu
         state.settings.fifo or (isinstance(message, Task) and _is_given_back(state, message, report))
     ):
         return Refusal.NOT_IN_FLIGHT  # or a heartbeat that comes late would end the wait for a retry
+    if report.course is not Course.KEEP:
+        state.table.note(Fate.REPORTED, message)
     if report.course is Course.FAIL:
         return _fail(state, message, number, report)
     if report.course is Course.RETRY and state.version >= log_versions.TASK_FAILURES:

@@ -116,7 +116,7 @@ def test_the_log_is_kept_while_another_node_copies(node: Node) -> None:
         fill(node, 2_000)
         return node.log_start() > 0
 
-    node.core.replicas[SHARD].retained._bytes_max = 0
+    node.core.replicas[SHARD].retained.share_bytes = 0
     node.core.copies.keep_log(SHARD, 0)
     assert not trims_after(LOG_KEPT_MS - 1)
     assert node.core.log_for(SHARD, 0)
@@ -125,7 +125,7 @@ def test_the_log_is_kept_while_another_node_copies(node: Node) -> None:
 
 
 def test_the_log_that_a_copy_has_needed_goes_although_the_queue_is_idle(node: Node) -> None:
-    node.core.replicas[SHARD].retained._bytes_max = 0
+    node.core.replicas[SHARD].retained.share_bytes = 0
     node.core.copies.keep_log(SHARD, 0)
     fill(node, 4_000)
     node.core.tick(Now(NOW.monotonic_ms + LOG_KEPT_MS + 1, NOW.clock_ms))
@@ -140,7 +140,7 @@ def test_a_deep_queue_keeps_a_minute_of_its_log_for_a_node_that_restarts(node: N
     replica = node.core.replicas[SHARD]
     monkeypatch.setattr("shadow_nodes.core.replica_catch_up.DEEP_BYTES_MIN", replica.machine.held_bytes // 2)
     if limit == "size":
-        replica.retained._bytes_max = 0
+        replica.retained.share_bytes = 0
     checkpoints = []
     for step in range(4):
         node.core.tick(Now(step * LOG_KEPT_MS // 2, NOW.clock_ms))
@@ -179,7 +179,7 @@ def test_a_copy_gives_up_its_source_only_if_the_owner_misses_it_too(is_silent, u
 def test_copies_that_fail_again_and_again_do_not_keep_the_log_for_ever(node: Node) -> None:
     """The other node may have too little disk or memory. Each attempt needs only the log after its own snapshot."""
     replica = node.core.replicas[SHARD]
-    replica.retained._bytes_max = 0
+    replica.retained.share_bytes = 0
     fill(node, 2_000)
     snapshots = []
     for attempt in range(4):

@@ -9,6 +9,7 @@ import pytest
 
 from shadow_nodes.core import checkpoint_policy, logged_outcomes
 from shadow_nodes.core.async_losses import Losses
+from shadow_nodes.core.history import read_page
 from shadow_nodes.core.replica import Replica
 from shadow_nodes.core.replica_appending import append, commit
 from shadow_nodes.core.replica_checkpoints import checkpoint_due, checkpoint_written, make_checkpoint
@@ -77,7 +78,7 @@ class Shard:
         self.replica = Replica(record, self.store, LOG_BYTES, Losses("n"))
 
     def page(self, after_seq: int = 0, since_ms: int | None = None) -> LogPage:
-        return self.replica.retained.read_page(after_seq, since_ms, self.replica.durable_seq)
+        return read_page(self.replica, after_seq, since_ms, 0)
 
     def outcomes(self) -> dict[int, list[tuple[int, OperationOutcome]]]:
         return dict(self.page().outcomes)
@@ -148,7 +149,7 @@ def test_outcomes_can_be_read_while_their_checkpoint_is_written(shard: Shard) ->
 
 def test_outcomes_are_deleted_with_their_entries(shard: Shard, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(checkpoint_policy, "CHECKPOINT_ROWS_MAX", 1)
-    shard.replica.retained._bytes_max = 200
+    shard.replica.retained.share_bytes = 200
     for _ in range(30):
         shard.do(Send([Content("x" * 20)]))
         shard.do(Receive(1))

@@ -19,6 +19,7 @@ from shadow_nodes.core.integrity.scrub import Scrub
 from shadow_nodes.core.machine.checkpoints.rows import Kind
 from shadow_nodes.core.machine.commands.restore import restore
 from shadow_nodes.core.replica import Replica
+from shadow_nodes.core.replica_checkpoints import expire_log
 from shadow_nodes.storage.copying import read_store
 from shadow_nodes.storage.data_directory import condemn
 from shadow_nodes.storage.log import segments
@@ -29,6 +30,7 @@ from shadowq.protocol.commands import (
     Content,
     Delete,
     Entry,
+    EraseHistory,
     Export,
     Operation,
     Receive,
@@ -120,6 +122,10 @@ class Backlog(World):
         for node in self.nodes.values():
             node.core.room.checkpoint_soon(SHARD)
         self.run(500)
+
+    def drop_log(self, node: str) -> None:
+        expire_log(self.replica(node), self.replica(node).committed.seq)
+        self.nodes[node].core._pending.changed(self.replica(node))
 
     def counts(self, name: str) -> list[object]:
         return [getattr(node.core.repairs, name) for node in self.nodes.values()]
@@ -262,7 +268,7 @@ def test_an_outbox_from_before_the_upgrade_survives_damage_to_either_row(
 def test_a_tiny_message_is_lost_alone_and_only_if_the_log_lacks_it(is_logged: bool, lost: list[str]) -> None:
     world = Backlog(60, 3)
     for node in () if is_logged else world.nodes.values():
-        node.core.expire_log(SHARD, 1 << 60)
+        world.drop_log(node.name)
     world.flip("abc", 4)
     assert sorted(world.drain() + lost) == world.bodies
 
@@ -454,7 +460,7 @@ def test_a_scrub_finds_lost_messages_again_after_a_restart() -> None:
 
 
 @pytest.mark.parametrize("size_bytes", [30, 200, 20_000])
-def test_deleted_bodies_leave_all_files_with_the_expired_log(size_bytes: int) -> None:
+def test_deleted_bodies_leave_all_files_with_the_erased_history(size_bytes: int) -> None:
     """In the first round they share segments with live ones. In the second they are in the database."""
     world = Backlog(size_bytes=size_bytes)
     node = world.nodes["a"]
@@ -472,10 +478,25 @@ def test_deleted_bodies_leave_all_files_with_the_expired_log(size_bytes: int) ->
         world.ask(Delete([(one.key, one.delivery) for one in messages]))
         world.run(3_000)
         assert left_after_scrub(0) == world.bodies[deleted - 10 :]
+        world.ask(EraseHistory())
+        world.run(3_000)
         assert left_after_scrub(1 << 60) == world.bodies[deleted:]
     world.restart("a")
     assert sorted(world.drain()) == world.bodies[20:]
     world.assert_whole()
+
+
+def test_deleted_bodies_leave_all_files_with_the_expired_history() -> None:
+    world = Backlog()
+    node = world.nodes["a"]
+    world.drain()
+    world.run(3_000)
+    node.core.expire_log(SHARD, 1 << 60)
+    world.checkpoint()
+    scrub = Scrub(node.core.checked, node.core.repairs)
+    _ = [*scrub.steps(), *scrub.last_steps(1 << 60)]
+    data = b"".join(path.read_bytes() for path in node.store._path.iterdir() if path.name != "reserve")
+    assert not [body for body in world.bodies if body[:30].encode() in data]
 
 
 def test_stores_that_were_set_aside_complete_each_other(capsys: pytest.CaptureFixture[str]) -> None:
@@ -522,7 +543,7 @@ def sent_and_dropped_by_c() -> tuple[Backlog, int]:
     world.keys = [one.key for one in world.replica("c").machine.browse()]
     world.nodes["c"].core.room.checkpoint_soon(SHARD)
     world.run(500)
-    world.nodes["c"].core.expire_log(SHARD, 1 << 60)
+    world.drop_log("c")
     world.run(500)
     return world, seqs[0]
 

@@ -29,6 +29,7 @@ from shadow_nodes.core.store_interface import (
 )
 from shadow_nodes.storage.database.tables import StoredShard, seal, unseal_shard
 from shadow_nodes.storage.log_store import LogStore
+from shadowq.protocol.history import Earlier
 from shadowq.protocol.node_messages import LOG_START, Position, Token
 from shadowq.protocol.recovery import Recovery, Standing
 from tests.cluster.faulty_store import FaultyStore
@@ -446,3 +447,28 @@ def test_a_store_stays_given_up(kind: str, cleanly: bool, tmp_path: Path, reques
     subject.restart(cleanly)
     assert subject.store.identity == identity
     subject.close()
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_log_can_be_extended_backwards(kind: str, tmp_path: Path, request: pytest.FixtureRequest) -> None:
+    held, shard = Restartable(kind, tmp_path, request), SHARDS[0]
+    entries = [LogEntry(1 + seq // 4, seq, b"%02d" % seq * 50, 0) for seq in range(1, 13)]
+
+    def at(seq: int) -> Position:
+        return Position(entries[seq - 1].epoch, seq, 0) if seq else LOG_START
+
+    held.store.stage(shard, 1, at(10), [(1, 1, b"row")])
+    held.store.write([ShardWrite(shard, install=1)])
+    held.store.write([ShardWrite(shard, entries=entries[10:])])
+    assert not held.store.prepend(shard, at(9), Earlier(at(5), entries[5:9], []))
+    assert not held.store.prepend(SHARDS[1], at(10), Earlier(at(5), entries[5:10], []))
+    assert held.store.prepend(shard, at(10), Earlier(at(5), entries[5:10], [(10, b"late")]))
+    assert held.store.prepend(shard, at(5), Earlier(at(0), entries[:5], [(4, b"early")]))
+    for _ in range(2):
+        assert held.store.read_log(shard, 0, 99, 1 << 30) == entries
+        assert held.store.log_epochs(shard) == [at(1), at(4), at(8), at(12)]
+        assert held.store.read_outcomes(shard, 0, 99) == [b"early", b"late"]
+        assert sum(size for _, size in held.store.log_sizes(shard, 0, 10)) == 1_000
+        assert [record.log_start for record in held.store.read_records()] == [LOG_START]
+        held.restart(cleanly=True)
+    held.close()

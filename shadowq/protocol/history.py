@@ -1,0 +1,122 @@
+"""A queue's history: what became of its messages, and how managers and nodes ask a replica for it.
+
+Model: the history is the log that replicas keep after applying it. Commands name messages by key, and some end them
+without naming them. So a replica notes *events* beside each entry. docs/design/history.md has the reasons.
+Invariant: no event has any part of a message, since outcomes are stored without encryption.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Sequence
+
+from shadowq.protocol.attribute_filters import has_attributes
+from shadowq.protocol.browsing import Filter, Number
+from shadowq.protocol.commands import Accept, Command, Content, Recur, Send, encode
+from shadowq.protocol.copies import LogEntry
+from shadowq.protocol.node_messages import Position
+from shadowq.protocol.value import Value
+
+UNDONE, ERASED = "history/undone", "history/erased"
+"""Among the sources of its Accepts, a shard keeps the seqs of its last Undo and its last erasure under these names."""
+BY_OPERATOR = "an operator"
+
+Identity = tuple[int, int, int]
+"""These are the parts of a message id (ids.py)."""
+NO_IDENTITY: Identity = (0, 0, 0)
+
+
+class Fate(enum.IntEnum):
+    """What an event says of the message with its key."""
+
+    ARRIVED = 1
+    RENAMED = 2
+    """A redrive has given it a new id. The event has the former one."""
+    REPORTED = 3
+    """Its worker has given it back or up."""
+    DELETED = 4
+    """The detail names a task's consumer, or is BY_OPERATOR."""
+    CANCELLED = 5
+    REMOVED = 6
+    """It has left for another reason. The detail is a task's phase."""
+    PURGED = 7
+    """All messages with smaller keys are gone. The detail is their number."""
+    DEAD_LETTERED = 8
+    """For this and the next two, the key is a number in the outbox, and the detail lists the target queues."""
+    MOVED = 9
+    COPIED = 10
+    CONFIGURED = 11
+    """The key is the version of the queue's record."""
+    BEGUN = 12
+    """The shard was upgraded, and earlier entries have no events."""
+
+
+Event = tuple[Fate, int, Identity, str]
+"""(fate, key, message id, detail)"""
+
+
+class Happened(Value, frozen=True, tag=43):
+    """The events of one entry. Its times are Unix time.
+
+    No message that the shard had before the entry was sent before ``oldest_ms``, and no earlier entry after
+    ``previous_ms`` has events.
+    """
+
+    events: list[Event]
+    oldest_ms: int
+    previous_ms: int
+
+
+OF_ENTRY = -1
+"""Among an entry's outcomes, Happened has this index."""
+
+
+class Search(Value, frozen=True):
+    """Asks for the entries whose outcomes have one of the ``needles``, or else that bring a message for ``filter``.
+
+    The search goes backwards from ``up_to_seq``, or from the end if that is 0, to the first entry at ``since_ms``.
+    """
+
+    needles: list[bytes]
+    filter: Filter
+    up_to_seq: Number = 0
+    since_ms: Number = 0
+
+
+class Searched(Value, frozen=True):
+    """``seqs`` are newest first. The search goes on at ``up_to_seq`` unless that is 0. See LogPage for the horizon."""
+
+    seqs: list[int]
+    up_to_seq: int
+    horizon_ms: int
+
+
+class Earlier(Value, frozen=True):
+    """The entries after ``start`` that come before another replica's log, and the chunks of their outcomes."""
+
+    start: Position
+    entries: list[LogEntry]
+    outcomes: list[tuple[int, bytes]]
+
+
+def needle_for_key(fate: Fate, key: int | None = None) -> bytes:
+    """Return how such an event begins among encoded outcomes. Other data may have the same bytes."""
+    return b"\x94" + encode(fate) + (b"" if key is None else encode(key))
+
+
+def contents_in(command: Command) -> Sequence[Content]:
+    if isinstance(command, Send | Recur):
+        return command.messages
+    return [one.content for one in command.messages] if isinstance(command, Accept) else ()
+
+
+def is_wanted(content: Content, wanted: Filter) -> bool:
+    """Only the filter's group, body and attributes count here."""
+    in_group = wanted.group_id in ("", content.group_id)
+    return in_group and wanted.body in content.body and has_attributes(content, wanted.attributes)
+
+
+def has_text(content: Content, wanted: Filter) -> bool:
+    """As ``is_wanted``, but the filter's text may also be in an attribute."""
+    in_attributes = bool(wanted.body) and wanted.body.encode() in content.attributes
+    return is_wanted(content, Filter(attributes=wanted.attributes) if in_attributes else wanted)
