@@ -44,6 +44,7 @@ from distribution_manager.admin.monitoring.readiness import ManagerHealth
 from distribution_manager.admin.monitoring.relay_metrics import RelayMetrics
 from distribution_manager.admin.monitoring.requests_api import RequestsApi
 from distribution_manager.admin.monitoring.usage_api import UsageApi
+from distribution_manager.admin.operation_log.subscription_replays import run_replays
 from distribution_manager.admin.outage_deadlines import HeardPeers
 from distribution_manager.admin.queues.queue_settings import QueueSettingsApi
 from distribution_manager.admin.queues.queues_api import QueuesApi
@@ -232,6 +233,7 @@ class Manager:
             self._tasks.start(upgrade.raise_idle_shards())
         self._tasks.start(judge_incomplete_stores(self._core.env, self.peers, self.config.cluster))
         self._tasks.start(run_redrives(self.queues))
+        self._tasks.start(run_replays(self.queues, self.peers))
         self._tasks.start(finish_deletions(self.queues))
 
     def _has_twin(self) -> bool:

@@ -10,10 +10,11 @@ import asyncio
 import contextlib
 import secrets
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from distribution_manager.access.access_control import AccessControl
 from distribution_manager.access.principals import INTERNAL
+from distribution_manager.admin.operation_log.subscription_replays import run_replays
 from distribution_manager.coordination.memory_etcd import MemoryCoordination
 from distribution_manager.core.etcd.records import (
     CLUSTER_VERSION_KEY,
@@ -38,6 +39,7 @@ from shadow_nodes.core.store_interface import ShardWrite
 from shadow_nodes.group_commit_driver import NodeDriver
 from shadowq.protocol.ids import SESSION_BITS
 from shadowq.protocol.limits import MIB
+from shadowq.protocol.log_pages import encode_page
 from shadowq.protocol.node_messages import ToManager
 from shadowq.protocol.topics import is_topic
 from shadowq.protocol.versions import NEWEST
@@ -101,7 +103,7 @@ class Cluster:
         await self._coordination.start()
         self.manager.start()
         await self._links.connected.wait()
-        work = (run_redrives(self.queues), finish_deletions(self.queues))
+        work = (run_redrives(self.queues), finish_deletions(self.queues), run_replays(self.queues, _OwnLogs(self.node)))
         self._tasks = [asyncio.create_task(one) for one in (*work, self.queues.consumers.keep_tidy(()))]
         await create_declared(self.queues, self._settings.queues)
 
@@ -143,3 +145,24 @@ class NoMetrics:
 
     def written(self, writes: list[ShardWrite], seconds: float, *, inline: bool) -> None:
         """Counts nothing."""
+
+
+class _OwnLogs:
+    """Answers what a manager would ask a node over HTTP, for the replay of a topic."""
+
+    def __init__(self, node: NodeDriver) -> None:
+        self._node = node
+
+    async def ask(
+        self,
+        address: str,
+        method: str,
+        path: str,
+        timeout_s: float,
+        *,
+        body: bytes = b"",
+        query: Mapping[str, str] | None = None,
+    ) -> tuple[int, bytes]:
+        shard, asked = path.removeprefix("/replica/").removesuffix("/operations"), query or {}
+        page = self._node.query(self._node.core.page_for, shard, int(asked["after"]), int(asked["since_ms"]) or None)
+        return (404, b"") if page is None else (200, encode_page(page))

@@ -254,6 +254,13 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} has not finished a scrub for two periods'
           runbook: docs/alerts.md#shadowqscruboverdue
+      - alert: ShadowQHistoryShort
+        expr: min by (queue, shard) (shadowq_node_history_short) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The history of {{ $labels.queue }} is shorter than its setting'
+          runbook: docs/alerts.md#shadowqhistoryshort
       - alert: ShadowQRestored
         expr: >-
           shadowq_queues_unlisted > 0

@@ -277,6 +277,10 @@ tests:
         values: 2x15 0x15
       - series: shadowq_node_repairs_total{instance="n1"}
         values: 0x4 3x26
+      - series: shadowq_node_history_short{instance="n1",queue="orders",shard="0"}
+        values: 1x30
+      - series: shadowq_node_history_short{instance="n2",queue="orders",shard="0"}
+        values: 1x15 0x15
       - series: shadowq_node_scrub_overdue{instance="n1"}
         values: 1x15 0x15
       - series: shadowq_node_quarantined{instance="n1"}
@@ -350,6 +354,14 @@ tests:
               summary: 'n1: 3 replicas or etcd keys are not usable'
               runbook: docs/alerts.md#shadowqdatadamaged
       - {alertname: ShadowQDataDamaged, eval_time: 25m}
+      - alertname: ShadowQHistoryShort
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, queue: orders, shard: "0"}
+            exp_annotations:
+              summary: 'The history of orders is shorter than its setting'
+              runbook: docs/alerts.md#shadowqhistoryshort
+      - {alertname: ShadowQHistoryShort, eval_time: 25m}
       - alertname: ShadowQScrubOverdue
         eval_time: 12m
         exp_alerts:

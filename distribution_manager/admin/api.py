@@ -22,8 +22,11 @@ from distribution_manager.admin.monitoring.metrics import Metrics
 from distribution_manager.admin.monitoring.readiness import ManagerHealth
 from distribution_manager.admin.monitoring.regions import RegionsApi
 from distribution_manager.admin.monitoring.saturation_report import saturation_rows
+from distribution_manager.admin.operation_log.history_api import HistoryApi
 from distribution_manager.admin.operation_log.log_api import LogApi
 from distribution_manager.admin.operation_log.replay import ReplayApi
+from distribution_manager.admin.operation_log.trace import TraceApi
+from distribution_manager.admin.operation_log.undo import UndoApi
 from distribution_manager.admin.operator_auth import Operators
 from distribution_manager.admin.outage_deadlines import answer_in_time
 from distribution_manager.admin.queues.kafka_bridge_api import BridgeApi
@@ -67,7 +70,7 @@ QUEUES_ALIKE_MAX = 1_000
 """The status has so many queues that are well, and as many for each kind of trouble. It looks at all of them."""
 
 _CLUSTER_HANDLERS = (BalanceApi, DrainApi, GeographyApi, PromotionApi, UnlistedApi, UpgradeApi)
-_QUEUE_HANDLERS = (BridgeApi, LogApi, MessagesApi, PauseApi, ReplayApi, ShardsApi)
+_QUEUE_HANDLERS = (BridgeApi, HistoryApi, LogApi, MessagesApi, PauseApi, ReplayApi, ShardsApi, TraceApi, UndoApi)
 
 Replicas = dict[str, dict[str, Inspection | None]]
 """By shard, and by node that has answered. None: it holds nothing of the shard."""
@@ -337,7 +340,9 @@ def _replica(node: str, seen: dict[str, Inspection | None]) -> ReplicaStatus:
         "applied_seq": item.applied_seq,
         "commit_seq": item.committed_seq,
         "lag": lag,
-        "behind": lag >= LAG_MAX or any(item.last.seq < other.due_seq for other in replicas if not other.quarantined),
+        "behind": item.copies_history
+        or lag >= LAG_MAX
+        or any(item.last.seq < other.due_seq for other in replicas if not other.quarantined),
         "messages": item.messages,
         "epoch": item.promised.epoch,
     }

@@ -17,6 +17,7 @@ from distribution_manager.access.policy import check_syntax, json_object
 from distribution_manager.access.policy_conditions import PolicyError
 from distribution_manager.config import NAME_PATTERN
 from distribution_manager.core.etcd.records import QueueMetadata
+from distribution_manager.core.queue_config.history_attributes import HISTORY
 from distribution_manager.core.queue_config.pause_attributes import (
     PAUSE_ATTRIBUTES,
     PAUSE_SETTINGS,
@@ -54,6 +55,7 @@ from distribution_manager.service.errors import (
 )
 from shadowq.protocol.limits import (
     DELAY_SECONDS_MAX,
+    HISTORY_SECONDS_MAX,
     MESSAGE_BYTES_MAX,
     RETENTION_SECONDS_MAX,
     RETENTION_SECONDS_MIN,
@@ -76,6 +78,7 @@ REGIONS_MAX = 20
 
 NUMBERS: dict[str, tuple[int, int]] = {
     "DelaySeconds": (0, DELAY_SECONDS_MAX),
+    HISTORY: (0, HISTORY_SECONDS_MAX),
     "KmsDataKeyReusePeriodSeconds": (60, 86_400),
     "MaximumMessageSize": (1_024, MESSAGE_BYTES_MAX),
     "MessageRetentionPeriod": (RETENTION_SECONDS_MIN, RETENTION_SECONDS_MAX),
@@ -137,7 +140,7 @@ def check_attributes(given: Mapping[str, str], *, fifo: bool) -> dict[str, str]:
         if name in FIFO_ONLY and not fifo:
             raise _not_fifo(name)
         text = value
-        if not text and (name in THRESHOLDS or name in SHARD_ATTRIBUTES or name == SHADOW_FACTOR):
+        if not text and (name in THRESHOLDS or name in SHARD_ATTRIBUTES or name in (SHADOW_FACTOR, HISTORY)):
             pass  # the default applies again
         elif name in PAUSE_SETTINGS:
             text = pause_validation.check_value(name, text)

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from distribution_manager.access.key_cache import ACCOUNT
 from distribution_manager.access.policy_conditions import PolicyError
 from distribution_manager.core.etcd.records import QueueMetadata
+from distribution_manager.core.queue_config.history_attributes import ARCHIVE, HISTORY
 from distribution_manager.core.queue_config.queue_attributes import (
     ALLOWED_REGIONS,
     asked_encryption,
@@ -58,6 +59,8 @@ class HonouredSettings(QueueFinder):
             raise InvalidAttributeError(
                 name, f"Messages would not be encrypted, since {reason}. Or omit the attribute."
             )
+        if (name := next(filter(attributes.get, (HISTORY, ARCHIVE)), "")) and not self.supports(versions.HISTORY):
+            raise InvalidAttributeError(name, "It needs a cluster at version 6: run shadowq upgrade --finish.")
         for name in ("RedrivePolicy", "RedriveAllowPolicy"):
             for account in _ACCOUNT_IN_ARN.findall(attributes.get(name) or ""):
                 if account != ANY_ACCOUNT and self.is_foreign(account):

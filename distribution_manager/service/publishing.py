@@ -105,6 +105,7 @@ class Publisher:
                 read_filter_policy(one.filter_policy, one.scope) if one.filter_policy else None,
             )
             for one in subscriptions_of(topic.attributes)
+            if one.is_live
         ]
         audience = self._audiences[listed.queue_id] = _Audience(listed, topic, routes)
         return audience

@@ -12,7 +12,7 @@ for its client's attempts, too (docs/design/retries.md).
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from uuid import UUID
 
@@ -322,17 +322,23 @@ class QueueService(SendCalls):
                 if (target := await self.find_queue(name)) and target.creator not in ("", creators.get(name)):
                     await self.edit_record(target, closed)
 
-    async def edit_record(self, queue: QueueMetadata, edit: Callable[[QueueMetadata], QueueMetadata]) -> None:
+    async def edit_record(
+        self, queue: QueueMetadata, edit: Callable[[QueueMetadata], QueueMetadata], *principals: Principal
+    ) -> None:
         """Replaces the record with what ``edit`` makes of its newest version. In force when this returns.
 
         ``edit`` may be called several times. If it changes nothing, another call may have made the same change, which
-        is not in force yet.
+        is not in force yet. The log names the ``principals`` as the callers.
         """
         logged, now_ms = await self._logged_version(queue), self.driver.now().clock_ms
         after = await self._etcd.run(lambda: queue_transactions.edit_queue(queue.queue_id, edit, now_ms, logged))
         if after.version > logged:
             commands = configure_commands(after, self._cluster.version)
-            await together(self.execute(after, shard, one, INTERNAL) for shard, one in commands.items())
+            callers = {one.access_key_id: one for one in principals or [INTERNAL]}.values()
+            await together(self.execute(after, shard, one, by) for shard, one in commands.items() for by in callers)
+
+    horizon_ms: Callable[[QueueMetadata], Awaitable[int]] | None = None
+    """Tells since when a queue's history is complete. The part of the process that reads logs sets it."""
 
     async def _logged_version(self, queue: QueueMetadata) -> int:
         """The version of the queue's record that its replicas work by. etcd has an older one only after a restore.

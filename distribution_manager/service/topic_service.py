@@ -17,7 +17,16 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
+from distribution_manager.access.principals import Principal
 from distribution_manager.core.etcd.records import QueueMetadata
+from distribution_manager.core.queue_config.history_attributes import (
+    ARCHIVE,
+    ARCHIVE_SINCE,
+    HISTORY_TAG,
+    archive_ms,
+    archive_start_ms,
+    replay_range_ms,
+)
 from distribution_manager.core.queue_config.queue_attributes import PLACEMENT_TAGS
 from distribution_manager.core.queue_config.topic_attributes import (
     SUBSCRIPTION_PREFIX,
@@ -46,10 +55,13 @@ from distribution_manager.service.task_checks import Asker
 from shadowq.protocol.errors import RejectedError
 from shadowq.protocol.text_validation import is_topic_name
 from shadowq.protocol.topics import SUBSCRIPTIONS_MAX, TOPIC_PREFIX, is_topic
+from shadowq.telemetry.logs import time_text
 from shadowq.text.quoting import excerpt
 
 T = TypeVar("T")
 Attributes = dict[str, str]
+ROUNDED_MS_MAX = 60_000
+"""A replay may begin so long before the archive, since the archive's start moves and clients round it."""
 
 
 @dataclass(eq=False)
@@ -57,6 +69,7 @@ class _Edit:
     """``change`` alters the attributes in place. ``outcome``: what it has returned or raised, once that is in force."""
 
     change: Callable[[Attributes], Any]
+    principal: Principal
     outcome: Any = None
     is_done: bool = False
 
@@ -115,11 +128,34 @@ class TopicService:
             raise QueueUnavailableError("The topic is being deleted, and delivers its last copies.") from None
         return topic
 
-    async def set_attributes(self, topic: QueueMetadata, changes: Attributes) -> None:
+    async def set_attributes(self, topic: QueueMetadata, changes: Attributes, principal: Principal) -> None:
         """An empty value removes an attribute."""
         self._queues.check_policy(topic.name, changes.get("Policy"))
         self._queues.check_honoured(changes)
-        await self._edit(topic, lambda attributes: attributes.update(changes))
+
+        def update(attributes: Attributes) -> None:
+            if changes.get(ARCHIVE) and ARCHIVE not in attributes:
+                attributes[ARCHIVE_SINCE] = str(self._queues.unix_ms)
+            attributes.update(changes)
+
+        await self._edit(topic, update, principal)
+
+    async def archive_start_ms(self, topic: QueueMetadata) -> tuple[int, bool]:
+        """Return the time after which publishes can be replayed, and whether the nodes have lost earlier ones."""
+        allowed_ms = archive_start_ms(topic.attributes, topic.created_ms, self._queues.unix_ms)
+        horizon_ms = await self._queues.horizon_ms(topic) if self._queues.horizon_ms else 0
+        has_lost = horizon_ms > max(allowed_ms, self._queues.unix_ms - archive_ms(topic.attributes) + ROUNDED_MS_MAX)
+        return max(allowed_ms, horizon_ms), has_lost
+
+    async def _check_replay(self, topic: QueueMetadata, policy: str) -> None:
+        topic, (start_ms, end_ms) = await self.latest(topic), replay_range_ms(policy)
+        if ARCHIVE not in topic.attributes:
+            raise InvalidAttributeError("ReplayPolicy", "The topic has no ArchivePolicy.")
+        if start_ms > min(self._queues.unix_ms + ROUNDED_MS_MAX, end_ms or start_ms):
+            raise InvalidAttributeError("ReplayPolicy", "StartingPoint is in the future, or after EndingPoint.")
+        first_ms, has_lost = await self.archive_start_ms(topic)
+        if start_ms < first_ms - ROUNDED_MS_MAX * (not has_lost):
+            raise InvalidAttributeError("ReplayPolicy", f"The topic's archive begins at {time_text(first_ms / 1000)}.")
 
     async def tag(
         self, topic: QueueMetadata, tags: Mapping[str, str | None], asker: Asker, invocation: Invocation = NO_INVOCATION
@@ -137,6 +173,8 @@ class TopicService:
 
         Raises SubscriptionDiffersError, TooManySubscriptionsError, FilterPolicyError, InvalidAttributeError.
         """
+        if given.get("replay_policy"):
+            await self._check_replay(topic, given["replay_policy"])
         bits = self._queues.driver.random_bits() << 64 | self._queues.driver.random_bits()
         wanted = Subscription(str(UUID(int=bits, version=4)), queue, endpoint, principal=asker[0].arn, **given)
         wanted = replace(wanted, consent=await self._consent(topic, queue, "Endpoint", asker))
@@ -153,32 +191,40 @@ class TopicService:
                 raise TooManySubscriptionsError(f"A topic has at most {SUBSCRIPTIONS_MAX} subscriptions.")
             return _put(attributes, wanted)
 
-        subscription = await self._edit(topic, add)
+        subscription = await self._edit(topic, add, asker[0])
         await self._queues.renew_consent(topic.name, [queue, wanted.fallback])
         return subscription
 
     async def change_subscription(
         self, topic: QueueMetadata, subscription_id: str, given: Mapping[str, Any], asker: Asker
     ) -> None:
-        """A filter decides what is written to the queue, and a fallback who reads it. So each needs that right."""
+        """A filter decides what the queue gets, and a fallback or a replay who reads it. Each needs a right."""
         topic, access = await self.latest(topic), self._queues.access
         queue = subscription_in(topic.attributes, subscription_id).queue
         access.check_subscriber(asker[0], topic.name, queue, await self._queues.find_queue(queue), asker[1])
-        if given.get("fallback"):
+        if given.get("fallback") or given.get("replay_policy"):
             conditions = {**asker[1], "sns:endpoint": access.queue_arn(queue)}
             access.check(asker[0], "Subscribe", topic.name, topic, conditions)
         fields = {**given, **await self._fallback_consent(topic, given, asker)}
-        await self._edit(topic, lambda held: _put(held, replace(subscription_in(held, subscription_id), **fields)))
+        if given.get("replay_policy"):
+            await self._check_replay(topic, given["replay_policy"])
+
+        def change(attributes: Attributes) -> None:
+            before = subscription_in(attributes, subscription_id)
+            if not before.replay_id or before.replay_id != given.get("replay_id"):  # A retry begins no second replay.
+                _put(attributes, replace(before, **fields))
+
+        await self._edit(topic, change, asker[0])
         await self._queues.renew_consent(topic.name, [given.get("fallback", "")])
 
-    async def unsubscribe(self, topic: QueueMetadata, subscription_id: str) -> None:
+    async def unsubscribe(self, topic: QueueMetadata, subscription_id: str, principal: Principal) -> None:
         """It may be gone already. What was published before still reaches the queue."""
 
         def remove(attributes: Attributes) -> None:
             with suppress(NoSuchSubscriptionError):
                 del attributes[SUBSCRIPTION_PREFIX + subscription_in(attributes, subscription_id).queue]
 
-        await self._edit(topic, remove)
+        await self._edit(topic, remove, principal)
 
     async def _consent(self, topic: QueueMetadata, name: str, parameter: str, asker: Asker) -> Consent:
         """As in SNS, the queue need not exist yet. Raises AccessDeniedError, InvalidAttributeError."""
@@ -200,9 +246,9 @@ class TopicService:
 
     # --- changes of the record -------------------------------------------------------------------------------------
 
-    async def _edit(self, topic: QueueMetadata, change: Callable[[Attributes], T]) -> T:
+    async def _edit(self, topic: QueueMetadata, change: Callable[[Attributes], T], principal: Principal) -> T:
         """Whoever gets the lock writes all waiting edits. If its client hangs up, the next one writes them again."""
-        edits, edit = self._edits.setdefault(topic.queue_id, _Edits()), _Edit(change)
+        edits, edit = self._edits.setdefault(topic.queue_id, _Edits()), _Edit(change, principal)
         edits.waiting.append(edit)
         try:
             async with edits.lock:
@@ -232,7 +278,7 @@ class TopicService:
             return record
 
         try:
-            await self._queues.edit_record(topic, edited)
+            await self._queues.edit_record(topic, edited, *(edit.principal for edit in edits))
         except RejectedError as error:
             for edit in edits:
                 edit.outcome = error
@@ -259,5 +305,5 @@ def _put(attributes: Attributes, subscription: Subscription) -> Subscription:
 def _check_tags(tags: Mapping[str, str]) -> None:
     check_tags(tags)
     for key in filter(is_own_tag, tags):
-        if key.lower() not in PLACEMENT_TAGS:
-            raise InvalidTagError(f"A topic cannot have the tag {excerpt(key)}, only {', '.join(PLACEMENT_TAGS)}.")
+        if key.lower() not in (allowed := (*PLACEMENT_TAGS, HISTORY_TAG)):
+            raise InvalidTagError(f"A topic cannot have the tag {excerpt(key)}, only {', '.join(allowed)}.")

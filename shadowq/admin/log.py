@@ -1,8 +1,10 @@
-"""The two streams: a queue's operation log, and the progress of a replay."""
+"""A queue's history: its operation log, traces, and the progress of a replay or an undo."""
 
 from typing import Required, TypedDict
 
-LogRange = TypedDict("LogRange", {"shard": str, "from": str, "to": str, "since_ms": str, "until_ms": str}, total=False)
+LogRange = TypedDict(
+    "LogRange", {"shard": str, "from": str, "to": str, "since_ms": str, "until_ms": str, "partial": str}, total=False
+)
 
 
 class LogOptions(LogRange, total=False):
@@ -17,13 +19,20 @@ class LogQuery(LogOptions):
     """``from``, ``to``: log entries, inclusive. ``since_ms``, ``until_ms``: Unix time. ``follow=1``: keep streaming.
 
     ``after_index``: skip the first entry's operations up to this one. ``message`` (an id) and ``number``: only one
-    message.
+    message. ``partial=1``: accept a range that begins before the history does.
     """
 
     queue: str
 
 
-class ReplayOptions(LogRange, total=False):
+class Selection(TypedDict, total=False):
+    group: str
+    body: str
+    attributes: str
+
+
+class ReplayOptions(LogRange, Selection, total=False):
+    waiting: str
     rate: str
     dry_run: str
     id: str
@@ -32,11 +41,65 @@ class ReplayOptions(LogRange, total=False):
 class ReplayQuery(ReplayOptions):
     """The range is as for the log. ``rate``: messages per second. ``id``: resume this replay.
 
-    ``dry_run``, with any value: only count.
+    ``dry_run``, with any value: only count. ``waiting=1``: also messages that are still in the source. The filters
+    are those of ``/admin/messages``.
     """
 
     source: str
     into: str
+
+
+class UndoOptions(Selection, total=False):
+    until_ms: str
+    consumer: str
+    rate: str
+    dry_run: str
+    again: str
+    partial: str
+
+
+class UndoQuery(UndoOptions):
+    """``since_ms``, ``until_ms``: when the messages were deleted, in Unix time. ``rate``: messages per second.
+
+    ``consumer``: an access key, an address or a worker's name. The other filters are those of ``/admin/messages``.
+    ``dry_run=1``: only count. ``again=1``: also messages that an undo has brought back before. ``partial=1``: accept
+    that the history lacks some. The same request again resumes it.
+    """
+
+    queue: str
+    since_ms: str
+
+
+class TraceQuery(TypedDict, total=False):
+    """``text``: a message's id, or text of its body or an attribute. ``attributes``: as for ``/admin/messages``.
+
+    All but an id need ``bodies=1``. ``queue``: where to begin the search; by default, everywhere. ``limit``: how many
+    messages are traced. ``partial=1``: accept a ``since_ms`` before the start of a history.
+    """
+
+    text: str
+    attributes: str
+    queue: str
+    since_ms: str
+    limit: str
+    bodies: str
+    partial: str
+
+
+class SetHistoryQuery(TypedDict):
+    """``seconds``: 0 keeps no history, and an empty value leaves the period to the nodes."""
+
+    queue: str
+    seconds: str
+
+
+class QueueHistory(TypedDict):
+    """``seconds``: null if the nodes' default applies. ``horizon_ms``: it is complete since then; 0: it is whole."""
+
+    queue: str
+    seconds: int | None
+    horizon_ms: int
+    created_ms: int
 
 
 Line = TypedDict("Line", {"type": Required[str], "from": int, "next": int, "seq": int, "text": str}, total=False)
@@ -67,10 +130,48 @@ class LogLine(Line, total=False):
 
 
 class ReplayLine(Line, total=False):
-    """``type``: first "replay", then "progress" or "notice", at last "end" or "failed", with the ``next`` entry."""
+    """``type``: first "replay", then "progress" or "notice", at last "end" or "failed", with the ``next`` entry.
+
+    ``messages`` are put back, of the deletions ``found``. Left out are sends that stored nothing (``left_out``), and
+    messages that are ``waiting``, ``cancelled``, ``returned`` before, or ``missing`` from the history. ``dependents``
+    are tasks that have run after one that comes back. ``horizon_ms``: nothing before this time was read; 0: no gap.
+    """
 
     id: str
     to: int
     messages: int
     left_out: int
     purges: int
+    since_ms: int
+    until_ms: int
+    horizon_ms: int
+    found: int
+    waiting: int
+    cancelled: int
+    returned: int
+    missing: int
+    dependents: int
+    dependent_ids: list[str]
+
+
+class Step(TypedDict):
+    time: str
+    time_ms: int
+    queue: str
+    text: str
+
+
+class TraceLine(Line, total=False):
+    """``type``: a "message" for each that was found, or a "notice"; at last "end" or "failed".
+
+    ``waits_in``: the queues that still have it. ``gaps``: why steps may be missing. ``more``: the limit was reached.
+    """
+
+    id: str
+    queue: str
+    body: str
+    steps: list[Step]
+    waits_in: list[str]
+    gaps: list[str]
+    more: bool
+    horizon_ms: int

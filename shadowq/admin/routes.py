@@ -150,6 +150,33 @@ LOG = Get[log.LogQuery, log.LogLine](
 REPLAY = Post[log.ReplayQuery, None, log.ReplayLine](
     "/admin/replay", "operate", "Copy the messages of a queue's log into another queue.", encoding="lines"
 )
+UNDO = Post[log.UndoQuery, None, log.ReplayLine](
+    "/admin/undo",
+    "operate",
+    "Put deleted messages back into their queue.",
+    encoding="lines",
+    console=True,
+    rejects_unknown=True,
+    rejects_empty=True,
+)
+TRACE = Get[log.TraceQuery, log.TraceLine](
+    "/admin/trace",
+    "look",
+    "Tell what happened to messages.",
+    role_with={"bodies": "read"},
+    encoding="lines",
+    console=True,
+    rejects_unknown=True,
+)
+HISTORY = Get[queues.QueueQuery, log.QueueHistory](
+    "/admin/history", "look", "Show how far back a history is complete.", console=True
+)
+SET_HISTORY = Post[log.SetHistoryQuery, None, log.QueueHistory](
+    "/admin/history", "administer", "Set for how long a history is kept.", needs_etcd=True, rejects_unknown=True
+)
+ERASE_HISTORY = Post[queues.QueueQuery, None, log.QueueHistory](
+    "/admin/history/erase", "administer", "Erase a queue's history.", rejects_unknown=True
+)
 
 # --- placement and membership ----------------------------------------------------------------------------------------
 

@@ -158,7 +158,7 @@ class OutboxStatus(TypedDict):
 class ReplicaStatus(TypedDict):
     """``state``: "up", "empty", "quarantined" or "unreachable". ``lag`` counts log entries.
 
-    ``behind``: it lags by 1,000 entries or several seconds, so no other replica should be stopped.
+    ``behind``: it lags by 1,000 entries or several seconds, or still copies the history. Stop no other replica.
 
     With ``consumption=1``: ``deliveries`` is the highest receive count in flight, ``waited`` the oldest message's age
     as a fraction of the retention period, and ``limited`` the number of messages that the queue's limits block.

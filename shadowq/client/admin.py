@@ -25,7 +25,18 @@ from urllib.parse import urlencode, urlsplit
 from shadowq.admin import routes
 from shadowq.admin.access import CreatedKey, KeyList, NewKey, NewOperator, OperatorList
 from shadowq.admin.checkup import Checkup
-from shadowq.admin.log import Line, LogLine, LogOptions, LogQuery, ReplayLine, ReplayOptions, ReplayQuery
+from shadowq.admin.log import (
+    Line,
+    LogLine,
+    LogOptions,
+    LogQuery,
+    ReplayLine,
+    ReplayOptions,
+    ReplayQuery,
+    TraceLine,
+    TraceQuery,
+    UndoQuery,
+)
 from shadowq.admin.messages import ActStep, MessagesQuery, NewMessage, SentMessage
 from shadowq.admin.placement import DrainState, Promoted, PromoteOptions, PromoteQuery
 from shadowq.admin.queues import QueueShards, ShardAttributes
@@ -342,6 +353,14 @@ class AdminClient:
         query: ReplayQuery = {"source": source, "into": target, **options}
         return self._stream(routes.REPLAY, query, _continue_replay)
 
+    def undo(self, query: UndoQuery) -> Iterator[ReplayLine]:
+        """Put deleted messages back into their queue. The records are as of ``read_log``."""
+        return self._stream(routes.UNDO, query, _continue_undo)
+
+    def trace(self, query: TraceQuery) -> Iterator[TraceLine]:
+        """Yield the stories of messages. After the loss of a manager, the search begins again."""
+        return self._stream(routes.TRACE, query, lambda asked, _: asked)
+
     def _command(self, request: Request[T], failure: str) -> T:
         try:
             return self.call(request)
@@ -483,3 +502,8 @@ def _continue_replay(query: ReplayQuery, last: ReplayLine) -> ReplayQuery:
     if last["type"] == "replay":
         return query | {"id": last["id"], "from": str(last["from"]), "to": str(last["to"])}
     return query | {"from": str(last["next"])} if "next" in last else query
+
+
+def _continue_undo(query: UndoQuery, last: ReplayLine) -> UndoQuery:
+    """Its end stays where it was when the undo began."""
+    return query | {"until_ms": str(last["until_ms"])} if last["type"] == "replay" else query

@@ -18,19 +18,19 @@ REST_SECONDS = 0.002
 two; Prometheus waits for ten."""
 
 
-async def in_slices[T](items: Iterable[T]) -> AsyncIterator[list[T]]:
-    """Returns STEP items at a time. After every SLICE_SECONDS, the event loop does its other work for REST_SECONDS."""
+async def in_slices[T](items: Iterable[T], rest_s: float = REST_SECONDS) -> AsyncIterator[list[T]]:
+    """Returns STEP items at a time. After every SLICE_SECONDS, the event loop does its other work for ``rest_s``."""
     until_s = time.perf_counter() + SLICE_SECONDS
     rest = iter(items)
     while some := list(islice(rest, STEP)):
         yield some
         if time.perf_counter() >= until_s:
-            await asyncio.sleep(REST_SECONDS)
+            await asyncio.sleep(rest_s)
             until_s = time.perf_counter() + SLICE_SECONDS
 
 
-async def one_by_one[T](items: list[T]) -> AsyncIterator[T]:
+async def one_by_one[T](items: list[T], rest_s: float = REST_SECONDS) -> AsyncIterator[T]:
     """As ``in_slices``, for work that takes longer than the iteration."""
-    async for some in in_slices(items):
+    async for some in in_slices(items, rest_s):
         for item in some:
             yield item

@@ -103,6 +103,21 @@ def time_ms(text: str) -> int:
     )
 
 
+def name_and_value(text: str) -> tuple[str, str]:
+    name, _, value = text.partition("=")
+    if not (name and value):
+        raise argparse.ArgumentTypeError(f"{text!r} is not NAME=VALUE")
+    return name, value
+
+
+REPEATED_PAIR: dict[str, Any] = {
+    "type": name_and_value,
+    "action": "append",
+    "metavar": "NAME=VALUE",
+    "help": "VALUE may end with *; repeatable",
+}
+
+
 def as_options(values: dict[str, object]) -> str:
     """Write the values as options for a shell. Empty ones are left out."""
     return " ".join(f"--{name.replace('_', '-')} {shlex.quote(str(value))}" for name, value in values.items() if value)

@@ -78,7 +78,7 @@ def test_names_and_attributes_of_topics(topics: TopicBench) -> None:
         ("DeliveryPolicy", "[" * 10_000, "failed to parse JSON"),
         ("Policy", "{", "Policy Error: null"),
         ("Policy", '{"Statement": [{"Effect": "Perhaps"}]}', "Policy Error: "),
-        ("ArchivePolicy", '{"MessageRetentionPeriod": "7"}', "does not support archives"),
+        ("ArchivePolicy", '{"MessageRetentionPeriod": "366"}', "ArchivePolicy: "),
     ):
         assert text in invalid(sns.set_topic_attributes, TopicArn=arn, AttributeName=name, AttributeValue=value)
         if name != "FifoTopic":
@@ -131,7 +131,7 @@ def test_attributes_of_subscriptions(topics: TopicBench) -> None:
         assert invalid(topics.sns.set_subscription_attributes, **change).startswith(text)
         assert invalid(topics.subscribe, arn, other, **{name: value}).startswith(f"Attributes Reason: {text}")
     assert "has no queue" in invalid(topics.subscribe, arn, other, RedrivePolicy=redrive(f"{QUEUES}:absent.fifo"))
-    for name in "ReplayPolicy", "DeliveryPolicy", "SubscriptionRoleArn":
+    for name in "DeliveryPolicy", "SubscriptionRoleArn":
         assert "does not support" in invalid(topics.subscribe, arn, other, **{name: "{}"})
 
 

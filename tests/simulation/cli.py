@@ -19,10 +19,17 @@ from tests.simulation.overload.peak import PeakWorld
 from tests.simulation.overload.tenants import TenantsWorld
 from tests.simulation.plan import make_plan
 from tests.simulation.swarm import profile_of
+from tests.simulation.undoing import UndoingWorld
 from tests.simulation.world import Report, World
 
 TRACES = Path("build/sim-traces")
-OWN_WORLDS = {"overload": PeakWorld, "drain": DrainWorld, "tenants": TenantsWorld, "gray": gray_world}
+OWN_WORLDS = {
+    "overload": PeakWorld,
+    "drain": DrainWorld,
+    "tenants": TenantsWorld,
+    "gray": gray_world,
+    "undo": UndoingWorld,
+}
 YOUNG_OBJECTS_MAX = 200_000
 """A run keeps most of its objects until it ends, so earlier collections would find little."""
 

@@ -28,6 +28,7 @@ SEEDS = {
     "targets": (2, 30),
     "payloads": (2, 8),
     "topics": (4, 40),
+    "undo": (6, 60),
     "bundles": (0, 15),
     "files": (3, 30),
     "bit-rot": (3, 30),
@@ -40,7 +41,7 @@ SEEDS = {
 QUICK_SEEDS = {
     "swarm": 2,
     "all": 1,
-    **dict.fromkeys(("tasks", "outages", "shards", "async", "repairs", "files", "pauses", "topics"), 1),
+    **dict.fromkeys(("tasks", "outages", "shards", "async", "repairs", "files", "pauses", "topics", "undo"), 1),
 }
 """How many of them ``make test`` runs."""
 QUICK_REGRESSIONS, SHORT_REGRESSIONS = 3, 25

@@ -7,27 +7,30 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, TypeVar, cast
+import time
+from collections.abc import AsyncIterator, Callable, Mapping
+from typing import Any, cast
 
 import msgspec
 from aiohttp import web
 
 from distribution_manager.admin.handlers import Handlers
-from distribution_manager.admin.operation_log.log_reader import LogError, LogReader, MistakeError
+from distribution_manager.admin.operation_log.log_reader import IncompleteError, LogError, LogReader, MistakeError
 from distribution_manager.admin.operation_log.log_records import MessageHistory, records
 from distribution_manager.admin.route_dispatch import Call, Errors, handles
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.service.shard_calls import named_shard
 from shadowq.admin import routes
 from shadowq.admin.log import Line, LogLine, LogQuery, LogRange
+from shadowq.protocol.browsing import Filter
+from shadowq.protocol.errors import RejectedError
 
-L = TypeVar("L", bound=Line)
-Write = Callable[[L | None], Awaitable[None]]
-ENTRIES_PER_SIGN_OF_LIFE = 64
-LOG_ERRORS: Errors = {MistakeError: (400, "{}"), LogError: (503, "{}")}
+ACCEPT_GAPS = ". Begin later, or accept an incomplete result with --partial"
+LOG_ERRORS: Errors = {MistakeError: (400, "{}"), IncompleteError: (409, "{}" + ACCEPT_GAPS), LogError: (503, "{}")}
+REPORT_SECONDS = 0.25
 DIGITS_MAX = 18
 """The most digits of a seq or a time: nodes accept 63 bits."""
+_decode_attributes = msgspec.json.Decoder(dict[str, list[str]]).decode
 
 
 class Range(msgspec.Struct, frozen=True):
@@ -39,26 +42,81 @@ class Range(msgspec.Struct, frozen=True):
     until_ms: float
     begins: int
     """The first entry that is still kept."""
-    incomplete: bool
-    """Whether earlier entries were asked for."""
+    end_seq: int
+    gap_until_ms: int
+    """The horizon if the range would begin before it, and otherwise 0."""
 
 
-async def locate(reader: LogReader, query: LogRange) -> Range:
-    """Raises LogError; MistakeError if a parameter is invalid."""
-    given: Mapping[str, Any] = query
-    for name in ("from", "to", "since_ms", "until_ms", "after_index", "number"):
-        text = given.get(name, "")
-        if text and not (text.isascii() and text.isdigit() and len(text) <= DIGITS_MAX):
-            raise MistakeError(f"{name}: {text!r} is not a whole number")
-    asked, last, until_ms = int(query.get("from") or 0), query.get("to"), query.get("until_ms")
-    extent = await reader.extent(max(0, asked - 1), int(query.get("since_ms") or 0))
-    return Range(
-        first=max(extent.after_seq + 1, asked),
-        last=min(extent.end_seq, int(last)) if last else extent.end_seq,
-        until_ms=int(until_ms) if until_ms else math.inf,
-        begins=extent.begins_seq + 1,
-        incomplete=0 < asked <= extent.begins_seq,
+def numbers_in(query: Mapping[str, object], *names: str) -> list[int]:
+    """Return 0 for each that is absent. Raises MistakeError."""
+    texts = [str(query.get(name) or "0") for name in names]
+    for name, text in zip(names, texts, strict=True):
+        if not (text.isascii() and text.isdigit() and len(text) <= DIGITS_MAX):
+            raise MistakeError(f"{name}: {text[:DIGITS_MAX]!r} is not a whole number of at most {DIGITS_MAX} digits")
+    return list(map(int, texts))
+
+
+def filter_in(query: Mapping[str, object]) -> Filter:
+    """Raises MistakeError."""
+    try:
+        attributes = _decode_attributes(str(query.get("attributes", "{}")))
+    except msgspec.MsgspecError:
+        raise MistakeError("attributes: this is not JSON with a list of values for each name") from None
+    return Filter(group_id=str(query.get("group", "")), body=str(query.get("body", "")), attributes=attributes)
+
+
+async def locate(reader: LogReader, queue: str, query: LogRange) -> Range:
+    """Raises LogError. It is IncompleteError if a start is given that is too early, unless ``partial`` accepts that."""
+    asked, last, since_ms, until_ms, *_ = numbers_in(
+        query, "from", "to", "since_ms", "until_ms", "after_index", "number"
     )
+    extent = await reader.extent(max(0, asked - 1), since_ms)
+    begins_seq, horizon_ms = extent.begins_seq, extent.horizon_ms
+    if horizon_ms > since_ms:  # Older entries are only there for the bodies of later deletions.
+        begins_seq = (await reader.extent(since_ms=horizon_ms)).after_seq
+    has_gap = horizon_ms > since_ms and asked <= begins_seq
+    if has_gap and (asked or since_ms) and query.get("partial") != "1":
+        raise IncompleteError.before(queue, horizon_ms)
+    return Range(
+        first=max(extent.after_seq + 1, begins_seq + 1, asked),
+        last=min(extent.end_seq, last or extent.end_seq),
+        until_ms=until_ms or math.inf,
+        begins=begins_seq + 1,
+        end_seq=extent.end_seq,
+        gap_until_ms=horizon_ms * has_gap,
+    )
+
+
+class Lines[L: Line]:
+    """An answer in lines of JSON. After a failure, its caller can go on at the entry that ``next_seq`` returns."""
+
+    def __init__(self) -> None:
+        self.response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson"})
+        self.next_seq: Callable[[], int] | None = None
+        self._written_s = time.monotonic()
+
+    async def write(self, line: L | None) -> None:
+        """None makes an empty line. Raises ConnectionResetError."""
+        self._written_s = time.monotonic()
+        await self.response.write((b"" if line is None else msgspec.json.encode(line)) + b"\n")
+
+    async def now_and_then(self, line: Callable[[], L | None]) -> None:
+        if time.monotonic() - self._written_s >= REPORT_SECONDS:
+            await self.write(line())
+
+
+@contextlib.asynccontextmanager
+async def lines(request: web.Request) -> AsyncIterator[Lines[Any]]:
+    """An error in the block becomes the last line, and a client that has gone ends the block."""
+    out = Lines[Any]()
+    await out.response.prepare(request)
+    with contextlib.suppress(ConnectionResetError):
+        try:
+            yield out
+        except RejectedError as error:
+            failed = {"type": "failed", "text": str(error) + ACCEPT_GAPS * isinstance(error, IncompleteError)}
+            await out.write(failed | {"next": out.next_seq()} if out.next_seq else failed)
+        await out.response.write_eof()
 
 
 class LogApi(Handlers):
@@ -66,15 +124,13 @@ class LogApi(Handlers):
     async def handle(self, call: Call[LogQuery]) -> web.StreamResponse:
         queue = self._known_queue(call.query["queue"])
         reader = LogReader(self._core, self._peers, named_shard(queue, call.query.get("shard", "")))
-        wanted = await locate(reader, call.query)
-        response, write = await begin_lines(call.request)
-        with contextlib.suppress(ConnectionResetError):  # the client has gone
-            await self._stream(call.query, queue, reader, wanted, write)
-            await response.write_eof()
-        return response
+        wanted = await locate(reader, queue.name, call.query)
+        async with lines(call.request) as out:
+            await self._stream(call.query, queue, reader, wanted, out)
+        return out.response
 
     async def _stream(
-        self, query: LogQuery, queue: QueueMetadata, reader: LogReader, wanted: Range, write: Write[LogLine]
+        self, query: LogQuery, queue: QueueMetadata, reader: LogReader, wanted: Range, out: Lines[LogLine]
     ) -> None:
         follow, after_index = query.get("follow") == "1", int(query.get("after_index") or -1)
         head: LogLine = {
@@ -84,40 +140,23 @@ class LogApi(Handlers):
             "ends": wanted.last,
             "from": wanted.first,
         }
-        await write({**head, "shards": queue.shards} if queue.shards > 1 else head)
-        if wanted.incomplete:
-            text = f"the log begins at {wanted.begins}: what came before is no longer kept"
-            await write({"type": "notice", "text": text})
+        await out.write({**head, "shards": queue.shards} if queue.shards > 1 else head)
+        if wanted.gap_until_ms:
+            await out.write({"type": "notice", "text": str(IncompleteError.before(queue.name, wanted.gap_until_ms))})
         seq, asked_last = wanted.first - 1, int(query.get("to") or 0)
+        out.next_seq = lambda: seq + 1
         history = MessageHistory(query["message"], int(query.get("number") or 0)) if "message" in query else None
-        try:
-            async for logged in reader.entries(seq, None if follow else wanted.last):
-                if logged is None:
-                    await write(None)
-                    continue
-                if logged.entry.unix_ms > wanted.until_ms:
-                    break
-                for record in records(logged, fifo=queue.fifo, bodies=query.get("bodies") == "1"):
-                    shown = history.part_of(record) if history else record
-                    if shown and (record["seq"] > wanted.first or record["index"] > after_index):
-                        await write(cast("LogLine", shown))
-                seq = logged.entry.seq
-                if history and not seq % ENTRIES_PER_SIGN_OF_LIFE:
-                    await write(None)
-                if 0 < asked_last <= seq:
-                    break
-        except LogError as error:
-            await write({"type": "failed", "text": str(error), "next": seq + 1})
-        else:
-            await write({"type": "end", "next": seq + 1})
-
-
-async def begin_lines(request: web.Request) -> tuple[web.StreamResponse, Write[Line]]:
-    """Begin an answer in lines of JSON. Its writer makes an empty line of None, and raises ConnectionResetError."""
-    response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson"})
-    await response.prepare(request)
-
-    async def write(value: Line | None) -> None:
-        await response.write((b"" if value is None else msgspec.json.encode(value)) + b"\n")
-
-    return response, write
+        async for logged in reader.entries(seq, None if follow else wanted.last):
+            await out.now_and_then(lambda: None)
+            if logged is None:
+                continue
+            if logged.entry.unix_ms > wanted.until_ms:
+                break
+            for record in records(logged, fifo=queue.fifo, bodies=query.get("bodies") == "1"):
+                shown = history.part_of(record) if history else record
+                if shown and (record["seq"] > wanted.first or record["index"] > after_index):
+                    await out.write(cast("LogLine", shown))
+            seq = logged.entry.seq
+            if 0 < asked_last <= seq:
+                break
+        await out.write({"type": "end", "next": seq + 1})

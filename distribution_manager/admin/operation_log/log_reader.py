@@ -9,32 +9,50 @@ from __future__ import annotations
 
 import asyncio
 from collections import ChainMap
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from http import HTTPStatus
 
 import msgspec
 
+from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.manager import ManagerCore
-from shadowq.net.peer_http import PeerHttp
-from shadowq.protocol.commands import Caller, Entry, ShardKey, decode_entry
-from shadowq.protocol.errors import ProtocolError, ShadowQError
+from distribution_manager.core.queue_config.history_attributes import history_ms
+from distribution_manager.service.errors import QueueUnavailableError
+from shadowq.net.peer_http import Asks
+from shadowq.protocol.answers import decode_msgpack
+from shadowq.protocol.browsing import Filter
+from shadowq.protocol.commands import Caller, Entry, Operation, ShardKey, decode_entry, encode
+from shadowq.protocol.errors import ProtocolError
+from shadowq.protocol.history import OF_ENTRY, Event, Happened, Search, Searched
 from shadowq.protocol.limits import CALLERS_REPEATED_ENTRIES
 from shadowq.protocol.log_pages import LogPage, OperationOutcome, decode_page
+from shadowq.runtime.slices import one_by_one
+from shadowq.telemetry.logs import time_text
 
 PAGE_SECONDS_MAX = 5.0
 """A node that has not answered after this time is skipped."""
+END_SEQ = 10**17
+"""No log is as long, so a page after this seq has no entries."""
 POLL_SECONDS = 0.25
 """How often replicas are asked for new entries."""
 MISSING_SECONDS_MAX = 10.0
 """How long the reader waits for entries that a replica had, if no node sends them now."""
 
 
-class LogError(ShadowQError):
+class LogError(QueueUnavailableError):
     """The log, or the rest of it, cannot be read. The message says why."""
 
 
 class MistakeError(LogError):
     """A parameter is invalid."""
+
+
+class IncompleteError(LogError):
+    """A part of the history that was asked for is no longer kept."""
+
+    @classmethod
+    def before(cls, queue: str, horizon_ms: int) -> IncompleteError:
+        return cls(f"the history of {queue} begins at {time_text(horizon_ms / 1000)}")
 
 
 class LoggedEntry(msgspec.Struct, frozen=True):
@@ -44,40 +62,103 @@ class LoggedEntry(msgspec.Struct, frozen=True):
     outcomes: dict[int, OperationOutcome]
     callers: dict[int, Caller]
 
+    @property
+    def happened(self) -> Happened | None:
+        """It is None before version 6, and for an entry without outcomes."""
+        return found if isinstance(found := self.outcomes.get(OF_ENTRY), Happened) else None
+
+    @property
+    def events(self) -> list[Event]:
+        return happened.events if (happened := self.happened) else []
+
+    def caller_of(self, operation: Operation) -> str:
+        """Return KEY@ADDRESS, as far as these are known."""
+        caller = self.callers.get(operation.caller)
+        return f"{caller.key}@{caller.client}".strip("@") if caller else ""
+
 
 class Extent(msgspec.Struct, frozen=True):
     """The entries that can be read now: those after ``begins_seq``, up to ``end_seq``.
 
-    ``after_seq``: the entry after which the part that was asked for begins.
+    ``after_seq``: the entry after which the part that was asked for begins. For ``horizon_ms``, see LogPage.
     """
 
     begins_seq: int
     end_seq: int
     after_seq: int
+    horizon_ms: int = 0
 
 
 class LogReader:
     """Reads the log of one shard."""
 
-    def __init__(self, core: ManagerCore, peers: PeerHttp, shard: ShardKey) -> None:
+    def __init__(self, core: ManagerCore, peers: Asks, shard: ShardKey) -> None:
         self._core = core
         self._peers = peers
         self._shard = shard
         self._preferred = ""
+        self._known: Extent | None = None
+
+    @property
+    def horizon_ms(self) -> int:
+        """As of the last ``extent``."""
+        return self._known.horizon_ms if self._known else 0
 
     async def extent(self, after_seq: int = 0, since_ms: int = 0) -> Extent:
         """The entries that at least one replica has. Empty if the queue has no entry yet.
 
         Raises LogError if no replica answers.
         """
-        answers = await asyncio.gather(*(self._answer(node, after_seq, since_ms) for node in self._nodes()))
+        nodes = self._nodes()
+        answers = await asyncio.gather(*(self._answer(node, after_seq, since_ms) for node in nodes))
         if answers and all(answer is not None and answer[0] == HTTPStatus.NOT_FOUND for answer in answers):
             return Extent(0, 0, 0)
-        pages = [page for page in map(_page, answers) if page is not None]
+        by_node = {node: page for node, answer in zip(nodes, answers, strict=True) if (page := _page(answer))}
+        pages = list(by_node.values())
         if not pages:
             raise LogError("no node sends its log: see shadowq status")
-        widest = min(pages, key=lambda page: page.begins.seq)
-        return Extent(widest.begins.seq, max(page.committed_seq for page in pages), widest.after_seq)
+        newest = max(pages, key=lambda page: page.committed_seq)  # A replica that lags may not know of an erasure.
+        widest = min((one for one in pages if one.erased_seq == newest.erased_seq), key=lambda page: page.begins.seq)
+        self._known = Extent(widest.begins.seq, newest.committed_seq, widest.after_seq, widest.horizon_ms)
+        self._preferred = next(node for node, page in by_node.items() if page is widest)
+        return self._known
+
+    async def between(self, after_seq: int, end_seq: int) -> AsyncIterator[LoggedEntry]:
+        async for logged in self.entries(after_seq, end_seq):
+            if logged is not None:
+                yield logged
+
+    async def each(self, seqs: Iterable[int]) -> AsyncIterator[LoggedEntry]:
+        """Yield those of these entries that may be read, in the order of the log."""
+        for seq in sorted(seqs):
+            if seq > (self._known or await self.extent()).begins_seq:
+                async for logged in self.between(seq - 1, seq):
+                    yield logged
+
+    async def search(self, asked: Search) -> Searched:
+        """Take one step of a search. If the nearest replica lacks some history, the one with the most takes it."""
+        for node in self._nodes():
+            answer = await self._ask(node, "POST", "search", body=encode(asked))
+            if answer is not None and answer[0] == HTTPStatus.OK:
+                found = decode_msgpack(answer[1], Searched)
+                if found.horizon_ms > asked.since_ms and self._known is None and await self.extent():
+                    return await self.search(asked)
+                return found
+        if (await self.extent()).end_seq:
+            raise LogError("no node searches its log: see shadowq status")
+        return Searched([], 0, 0)
+
+    async def find(
+        self, needles: list[bytes], since_ms: int = 0, count_max: int = 1 << 30, up_to_seq: int = 0
+    ) -> list[int]:
+        """Return the seqs of the entries whose outcomes have a needle, newest first."""
+        found, seqs = Searched([], up_to_seq, 0), list[int]()
+        while len(seqs) < count_max:
+            found = await self.search(Search(needles, Filter(), found.up_to_seq, max(0, since_ms)))
+            seqs += found.seqs
+            if not found.up_to_seq:
+                break
+        return seqs[:count_max]
 
     async def entries(self, after_seq: int, end_seq: int | None) -> AsyncIterator[LoggedEntry | None]:
         """The entries after ``after_seq``, up to ``end_seq``.
@@ -88,7 +169,7 @@ class LogReader:
         seq = max(0, after_seq - CALLERS_REPEATED_ENTRIES)
         callers: ChainMap[tuple[int, int], Caller] = ChainMap()
         waited_s = 0.0
-        while end_seq is None or seq < end_seq:
+        while end_seq is None or max(seq, after_seq) < end_seq:
             page = await self._next_page(seq)
             if page is None:
                 if end_seq is None:
@@ -100,9 +181,9 @@ class LogReader:
                 continue
             waited_s = 0.0
             if page.after_seq > max(seq, after_seq):
-                raise LogError(f"entries {max(seq, after_seq) + 1} to {page.after_seq} are no longer kept")
-            outcomes = dict(page.outcomes)
-            for data in page.entries:
+                raise IncompleteError(f"entries {max(seq, after_seq) + 1} to {page.after_seq} are no longer kept")
+            outcomes, seq = dict(page.outcomes), page.after_seq
+            async for data in one_by_one(page.entries, rest_s=0):
                 entry = decode_entry(data)
                 seq = entry.seq
                 if seq % CALLERS_REPEATED_ENTRIES == 0:  # older callers are explained again before they are used
@@ -118,7 +199,7 @@ class LogReader:
         late: LogPage | None = None
         for node in self._nodes():
             page = _page(await self._answer(node, seq, 0))
-            if page is None or not page.entries:
+            if page is None or (not page.entries and page.after_seq <= seq):
                 continue
             if page.after_seq <= seq:
                 self._preferred = node
@@ -134,17 +215,31 @@ class LogReader:
         return sorted(nodes, key=lambda node: (node != self._preferred, self._core.env.links.distance_ms(node)))
 
     async def _answer(self, node: str, after_seq: int, since_ms: int) -> tuple[int, bytes] | None:
+        return await self._ask(node, "GET", "operations", query={"after": str(after_seq), "since_ms": str(since_ms)})
+
+    async def _ask(
+        self, node: str, method: str, route: str, body: bytes = b"", query: Mapping[str, str] | None = None
+    ) -> tuple[int, bytes] | None:
         """(HTTP status, body); None if the node does not answer."""
         address = self._core.env.address(node)
         if address is None:
             return None
-        query = {"after": str(after_seq), "since_ms": str(since_ms)}
+        path = f"/replica/{self._shard}/{route}"
         try:
-            return await self._peers.ask(
-                address, "GET", f"/replica/{self._shard}/operations", PAGE_SECONDS_MAX, query=query
-            )
+            return await self._peers.ask(address, method, path, PAGE_SECONDS_MAX, body=body, query=query)
         except OSError:
             return None
+
+
+def require_history(queue: QueueMetadata) -> None:
+    if history_ms(queue.attributes) == 0:
+        raise MistakeError(f"{queue.name} keeps no history, since its HistorySeconds is 0")
+
+
+async def horizon_ms(core: ManagerCore, peers: Asks, queue: QueueMetadata) -> int:
+    """Return the time since which the history of all its shards is complete, or 0 if it is whole. Raises LogError."""
+    extents = await asyncio.gather(*(LogReader(core, peers, shard).extent(END_SEQ) for shard in queue.shard_keys))
+    return max(extent.horizon_ms for extent in extents)
 
 
 def _page(answer: tuple[int, bytes] | None) -> LogPage | None:

@@ -12,6 +12,7 @@ from distribution_manager.admin.operation_log.log_reader import LoggedEntry
 from distribution_manager.core.manager_messages import Origin
 from shadowq.admin.log import LogLine
 from shadowq.protocol import commands
+from shadowq.protocol.history import Fate, Happened
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.log_pages import Given, OperationOutcome, Repeated, Taken
 from shadowq.protocol.prerelease import sent_id
@@ -27,6 +28,8 @@ INTERNAL = (
     commands.Recur,
     commands.Repair,
     commands.Accept,
+    commands.Undo,
+    commands.EraseHistory,
     commands.Settle,
     commands.Forget,
     commands.Redrive,
@@ -36,6 +39,8 @@ INTERNAL = (
     commands.Bars,
 )
 """Commands that managers issue by themselves. All others come from clients."""
+_NAMING = (Fate.REPORTED, Fate.DELETED, Fate.REMOVED)
+"""These events give the id of a message that a command names by its key."""
 
 
 def records(logged: LoggedEntry, *, fifo: bool, bodies: bool) -> Iterator[LogRecord]:
@@ -47,11 +52,15 @@ def records(logged: LoggedEntry, *, fifo: bool, bodies: bool) -> Iterator[LogRec
     entry = logged.entry
     time = time_text(entry.unix_ms / 1000)
     indices = itertools.count()
+    ids = {key: identity for fate, key, identity, _ in logged.events if fate in _NAMING}
     for place, operation in enumerate(entry.operations):
         command = operation.command
         asked = operation.caller and type(command) not in INTERNAL
         caller = logged.callers.get(operation.caller, UNKNOWN_CALLER) if asked else None
         described = _described(entry, operation, bodies=bodies)
+        for one in described["messages"] if ids and "messages" in described else ():
+            if one.get("number") in ids:
+                one["id"] = message_id(*ids[one["number"]])
         described |= _result(described, command, logged.outcomes.get(place), fifo=fifo)
         for request, part in _by_request(operation, described):
             record: LogLine = {
@@ -138,6 +147,7 @@ def _described(  # noqa: PLR0911, PLR0912 - a table
             reports = [
                 {"number": key, "delivery": delivery, "course": report.course.value, "timeout_ms": report.ms}
                 | ({"unstarted": True} if report.unstarted else {})
+                | ({"error": report.error} if bodies and report.error else {})
                 for key, delivery, report in command.reports
             ]
             return {"operation": "report", "messages": reports}
@@ -148,6 +158,8 @@ def _described(  # noqa: PLR0911, PLR0912 - a table
             return {"operation": "purge"}
         case commands.Restore():
             return {"operation": "restore", "origin": command.origin}
+        case commands.EraseHistory():
+            return {"operation": "erase-history"}
         case commands.Seal():
             return {"operation": "seal"}
         case commands.Tick() | commands.Watch():  # the second is never logged
@@ -166,7 +178,8 @@ def _described(  # noqa: PLR0911, PLR0912 - a table
                 | _content(moved.content, bodies=bodies)
                 for place, moved in enumerate(command.messages)
             ]
-            return {"operation": "accept", "source": command.source, "messages": accepted}
+            kind = "undo" if isinstance(command, commands.Undo) else "accept"
+            return {"operation": kind, "source": command.source, "messages": accepted}
         case commands.Settle():
             redirected = {"missing": command.missing, "instead": command.instead} if command.instead else {}
             return {"operation": "settle", "through": max([command.through, *command.lanes.values()])} | redirected
@@ -215,7 +228,7 @@ def _result(  # noqa: PLR0911 - a table
     record: LogRecord, command: commands.Command, outcome: OperationOutcome | None, *, fifo: bool
 ) -> LogRecord:
     match outcome:
-        case None:
+        case None | Happened():
             has_result = isinstance(command, commands.Receive | commands.Redrive) or (
                 fifo and isinstance(command, commands.Send)
             )

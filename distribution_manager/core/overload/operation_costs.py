@@ -25,6 +25,7 @@ from shadowq.protocol.commands import (
     ShardKey,
     Submit,
     Summary,
+    Undo,
     memory_bytes,
     total_memory_bytes,
     weight_bytes,
@@ -39,7 +40,7 @@ SIZE_SMOOTHING = 0.25
 def priority_of(command: Command | None) -> int:
     if isinstance(command, Send | AcceptRows):
         return SENDS
-    return RECEIVES if type(command) is Receive else BACKGROUND if type(command) is Accept else DELETES
+    return RECEIVES if type(command) is Receive else BACKGROUND if type(command) in (Accept, Undo) else DELETES
 
 
 def size_of(command: Command | None) -> int:  # noqa: PLR0911 - a table

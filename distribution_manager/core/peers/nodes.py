@@ -166,7 +166,7 @@ class NodePeers:
                     self.down(node)
                     return
                 self._share_credit(node)
-                self._name_peers(node, message.damaged)
+                self._name_peers(node, message.damaged + message.lacking)
             elif isinstance(message, Echo):
                 self.heartbeats.node_answered(node, message)
             elif isinstance(message, Confirmed):

@@ -16,6 +16,14 @@ from typing import Any
 import msgspec
 
 from distribution_manager.core.etcd.records import QueueMetadata, decode_record, meta_key, unreadable
+from distribution_manager.core.queue_config.history_attributes import (
+    ARCHIVE,
+    ARCHIVE_SINCE,
+    HISTORY,
+    HISTORY_TAG,
+    archive_start_ms,
+    history_ms,
+)
 from distribution_manager.core.queue_config.pause_attributes import (
     PAUSE_SETTINGS,
     PAUSE_TIMES,
@@ -85,7 +93,7 @@ PLACEMENT_TAGS: Mapping[str, str] = {
     "shadowq:promotion-cpu-percent": PROMOTION_CPU_PERCENT,
     "shadowq:promotion-disk-free-percent": PROMOTION_DISK_FREE_PERCENT,
 }
-TAGS: Mapping[str, str] = {**PLACEMENT_TAGS, **TASK_TAGS, **SHARD_TAGS, **tags_of(PAUSE_SETTINGS)}
+TAGS: Mapping[str, str] = {**PLACEMENT_TAGS, **TASK_TAGS, **SHARD_TAGS, **tags_of(PAUSE_SETTINGS), HISTORY_TAG: HISTORY}
 """The attribute that each of ShadowQ's tags sets."""
 
 DEFAULTS: Mapping[str, str] = {
@@ -106,6 +114,7 @@ DEFAULTS_FIFO: Mapping[str, str] = {
 
 _NUMBERS = frozenset(
     {
+        HISTORY,
         "DelaySeconds",
         "MessageRetentionPeriod",
         "VisibilityTimeout",
@@ -134,7 +143,7 @@ def decode_queue(key: str, value: bytes) -> QueueMetadata:
             raise unreadable(key, "QueueMetadata", f"{name} is not a number of at most {_digits_max(name)} digits")
         if name in _POLICIES and not _is_policy(name, text):
             raise unreadable(key, "QueueMetadata", f"{name} is not a valid policy")
-        is_structured = is_task_attribute(name) or name.startswith(SUBSCRIPTION_PREFIX)
+        is_structured = is_task_attribute(name) or name.startswith((SUBSCRIPTION_PREFIX, ARCHIVE, ARCHIVE_SINCE))
         if (name in PAUSE_TIMES and not is_time(text)) or (is_structured and not _can_be_read(name, text)):
             raise unreadable(key, "QueueMetadata", f"{name} has an invalid value")
     return metadata
@@ -151,7 +160,8 @@ def _digits_max(name: str) -> int:
 
 def _can_be_read(name: str, text: str) -> bool:
     try:
-        subscriptions_of({name: text})
+        archive_start_ms({name: text}, 0, 0)
+        all(one.is_live for one in subscriptions_of({name: text}))
         with_task_settings(Settings(), {name: text}, versions.NEWEST)
         for schedule in schedules_of({name: text}).values():
             schedule.message(name, 0, fifo=False)
@@ -230,6 +240,8 @@ def settings_of(metadata: QueueMetadata, shard: ShardKey = "", cluster_version: 
         evicts=evicts(metadata),
         acknowledges_first=is_asynchronous(metadata),
         pause=pause_for_log(metadata.attributes),
+        history_ms=history_ms(attributes),
+        held_targets=tuple(one.queue for one in subscriptions_of(attributes) if one.holds_live_copies),
     )
     settings = with_task_settings(settings, metadata.attributes, cluster_version)
     if not settings.schedules:

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 import msgspec
 
 from distribution_manager.core.etcd.records import QueueMetadata
+from distribution_manager.core.queue_config.history_attributes import IN_PROGRESS, PENDING, replay_range_ms
 from shadowq.protocol.limits import KIB
 
 SIZE, DEDUPLICATION = "MaximumMessageSize", "ContentBasedDeduplication"
@@ -40,6 +41,7 @@ class Subscription(msgspec.Struct, frozen=True, omit_defaults=True):
 
     ``filter_policy``: JSON, or "". ``scope``: SNS's FilterPolicyScope, or "" if none was given.
     ``redrive_policy``: as given; ``fallback`` is the name of the queue in it.
+    The fields of a replay are explained in admin/operation_log/subscription_replays.py.
     """
 
     id: str
@@ -53,12 +55,30 @@ class Subscription(msgspec.Struct, frozen=True, omit_defaults=True):
     principal: str = ""
     consent: Consent = Consent()
     fallback_consent: Consent = Consent()
+    replay_policy: str = ""
+    replay_id: str = ""
+    replay_status: str = ""
+    replay_version: int = 0
+
+    @property
+    def is_replaying(self) -> bool:
+        return self.replay_status in (PENDING, IN_PROGRESS)
+
+    @property
+    def is_live(self) -> bool:
+        """Whether it gets new publishes. As in SNS, a replay with an end pauses it until it has another policy."""
+        return not self.replay_policy or (self.replay_status != PENDING and not replay_range_ms(self.replay_policy)[1])
+
+    @property
+    def holds_live_copies(self) -> bool:
+        return self.is_replaying and self.queue.endswith(".fifo")
 
     @property
     def meaning(self) -> tuple[object, ...]:
         """Equal for subscriptions that differ only in the spacing of their JSON, or by naming a default."""
         filter_policy = msgspec.json.decode(self.filter_policy or "{}")
-        return self.raw, self.fallback, filter_policy, bool(filter_policy) and self.scope == "MessageBody"
+        replayed = self.replay_policy and replay_range_ms(self.replay_policy)
+        return self.raw, self.fallback, filter_policy, bool(filter_policy) and self.scope == "MessageBody", replayed
 
     def as_attribute(self) -> dict[str, str]:
         return {SUBSCRIPTION_PREFIX + self.queue: msgspec.json.encode(self).decode()}

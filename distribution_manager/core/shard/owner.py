@@ -19,7 +19,7 @@ from distribution_manager.core.queue_config.shard_layout import SHARD_BYTES
 from distribution_manager.core.request import Request
 from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard.traffic import Traffic
-from shadowq.protocol.commands import Accept, Receive, Refusal, Refused, Seal, Send, Submit, Watch
+from shadowq.protocol.commands import Accept, Receive, Refusal, Refused, Seal, Send, Submit, Undo, Watch
 from shadowq.protocol.node_messages import FromReplica
 
 
@@ -105,7 +105,7 @@ class ShardOwner:
             calls = 1 + len(request.origin.bundled)
             self.traffic.count(request.region, sent, self._env.now.monotonic_ms, calls, request.size_bytes)
         # a repeated request may be in the log already: only the log can answer it
-        grows = (sent > 0 or type(command) is Accept) and not request.repeated
+        grows = (sent > 0 or type(command) in (Accept, Undo)) and not request.repeated
         if grows and not self._env.links.has_room(state.record):
             # Too many replicas are short of disk space or memory. Consumers can still make room.
             request.finish(Verdict.DONE, Refused(Refusal.NO_ROOM))

@@ -7,18 +7,20 @@ attributes of a queue, which could write to other queues.
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
 
 from distribution_manager.access.policy import json_object
 from distribution_manager.core.etcd.records import QueueMetadata
+from distribution_manager.core.queue_config.history_attributes import ARCHIVE, archive_ms
 from distribution_manager.core.queue_config.topic_attributes import (
     DEDUPLICATION,
     SIZE,
     SUBSCRIPTION_PREFIX,
 )
-from distribution_manager.frontends.sns.errors import AttributeValueError, unsupported
+from distribution_manager.frontends.sns.errors import AttributeValueError
 from shadowq.protocol.limits import KIB, MESSAGE_BYTES_MAX
 from shadowq.protocol.text_validation import is_xml_text
 from shadowq.text.json_bounds import check_json_bounds
@@ -68,10 +70,8 @@ _OWNERS_ACTIONS = (
 
 def stored(name: str, value: str, arn: str) -> dict[str, str]:
     """What an attribute changes in the record of the topic ``arn``. Raises AttributeValueError, SqsError."""
-    if name == "ArchivePolicy":
-        if value and read_json(name, value):
-            raise unsupported(name, "archives")
-        return {}
+    if name == ARCHIVE:
+        return {name: checked_policy(name, value, lambda text: archive_ms({name: text}))}
     if name in _DOCUMENTS:
         if len(value) > DOCUMENT_CHARACTERS_MAX:
             raise AttributeValueError(f"{name} Error: It has more than {DOCUMENT_CHARACTERS_MAX} characters.")
@@ -91,6 +91,17 @@ def stored(name: str, value: str, arn: str) -> dict[str, str]:
     return {name: text}
 
 
+def checked_policy(name: str, value: str, read: Callable[[str], object]) -> str:
+    """Return the JSON in short form, or "" for an empty policy. Raises AttributeValueError."""
+    if not value or (policy := read_json(name, value)) == {}:
+        return ""
+    try:
+        read(text := _json(policy))
+    except msgspec.MsgspecError as error:
+        raise AttributeValueError(f"{name}: {excerpt(str(error))}") from None
+    return text
+
+
 def shown(topic: QueueMetadata, arn: str) -> dict[str, str]:
     held = topic.attributes
     http = msgspec.json.decode(held.get("DeliveryPolicy", "{}")).get("http", {})
@@ -106,7 +117,7 @@ def shown(topic: QueueMetadata, arn: str) -> dict[str, str]:
         "SubscriptionsPending": "0",
         "SubscriptionsDeleted": "0",
         **({"FifoTopic": "true", DEDUPLICATION: "false"} if topic.fifo else {}),
-        **{name: held[name] for name in (*_PATTERNS, *_DOCUMENTS) if name in held},
+        **{name: held[name] for name in (*_PATTERNS, *_DOCUMENTS, ARCHIVE) if name in held},
     }
 
 

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import re
+import secrets
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
 from distribution_manager.core.etcd.records import QueueMetadata
+from distribution_manager.core.queue_config.history_attributes import PENDING, replay_range_ms
 from distribution_manager.core.queue_config.topic_attributes import Subscription, subscriptions_of
-from distribution_manager.frontends.sns.attributes import ARN_CHARACTERS_MAX, read_json
+from distribution_manager.frontends.sns.attributes import ARN_CHARACTERS_MAX, checked_policy, read_json
 from distribution_manager.frontends.sns.errors import AttributeValueError, invalid, unsupported
 from distribution_manager.frontends.sns.models import Request, Result
 from distribution_manager.frontends.sns.topics import ARN_PARTS, Topics, arn_parts, page, place_in
@@ -25,7 +27,6 @@ _is_plain_arn = re.compile(rf"[\w:.-]{{1,{ARN_CHARACTERS_MAX}}}", re.ASCII).full
 _OTHER_PROTOCOLS = frozenset({"application", "email", "email-json", "firehose", "http", "https", "lambda", "sms"})
 _UNSUPPORTED = {
     "DeliveryPolicy": "delivery policies of subscriptions, which are for HTTP",
-    "ReplayPolicy": "archives and their replay",
     "SubscriptionRoleArn": "Firehose",
 }
 
@@ -48,13 +49,13 @@ class Subscriptions:
         if queue.endswith(".fifo") and not topic.fifo:  # SNS, too, begins this text twice
             raise invalid(str(invalid("Endpoint Reason: FIFO SQS Queues can not be subscribed to standard SNS topics")))
         given = self._fields(request.attributes, queue)
-        await call.queues.bar_earlier_attempts(topic, topic.home, call.begin_change(), call.principal)
+        await self._begin(call, topic, given)
         subscription = await self._service.subscribe(topic, queue, request.endpoint, given, call.asker)
         return Result(subscription_arn=self._summary(topic, subscription, request.topic_arn)["SubscriptionArn"])
 
     async def unsubscribe(self, call: Call, request: Request) -> None:
         with suppress(NoSuchQueueError):
-            await self._service.unsubscribe(*await self._open(call, request))
+            await self._service.unsubscribe(*await self._open(call, request), call.principal)
 
     async def get_attributes(self, call: Call, request: Request) -> Result:
         topic, found = await self._find(call, request)
@@ -66,13 +67,15 @@ class Subscriptions:
             "FilterPolicy": found.filter_policy,
             "FilterPolicyScope": found.filter_policy and (found.scope or "MessageAttributes"),
             "RedrivePolicy": found.redrive_policy,
+            "ReplayPolicy": found.replay_policy,
+            "ReplayStatus": found.replay_status,
         }
         return Result(attributes={name: value for name, value in shown.items() if value})
 
     async def set_attribute(self, call: Call, request: Request) -> None:
         topic, found = await self._find(call, request)
         given = self._fields({request.attribute_name: request.attribute_value}, found.queue)
-        await call.queues.bar_earlier_attempts(topic, topic.home, call.begin_change(), call.principal)
+        await self._begin(call, topic, given)
         await self._service.change_subscription(topic, found.id, given, call.asker)
 
     async def list_all(self, call: Call, request: Request) -> Result:
@@ -84,6 +87,13 @@ class Subscriptions:
     async def list_of_topic(self, call: Call, request: Request) -> Result:
         topic = await self._topics.open(call, request.topic_arn)
         return self._page([await self._service.latest(topic)], place_in(request.next_token), request.topic_arn)
+
+    async def _begin(self, call: Call, topic: QueueMetadata, given: dict[str, Any]) -> None:
+        """The attempts of one call give a replay the same id."""
+        invocation = call.begin_change()
+        if given.get("replay_policy"):
+            given["replay_id"] = invocation[0].hex() or secrets.token_hex(8)
+        await call.queues.bar_earlier_attempts(topic, topic.home, invocation, call.principal)
 
     def _page(self, topics: Iterable[QueueMetadata], after: str, asked: str = "") -> Result:
         """A space sorts before all characters of names, so the places are in the order of the topics."""
@@ -142,6 +152,9 @@ class Subscriptions:
                 given["filter_policy"] = value if value and read_json(name, value) != {} else ""
             elif name == "RedrivePolicy":
                 given |= {"redrive_policy": value, "fallback": value and self._fallback(value, queue)}
+            elif name == "ReplayPolicy":
+                policy = checked_policy(name, value, replay_range_ms)
+                given |= {"replay_policy": policy, "replay_status": policy and PENDING, "replay_id": ""}
             elif name not in _UNSUPPORTED:
                 raise AttributeValueError("AttributeName")
             elif value:

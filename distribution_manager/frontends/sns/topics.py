@@ -8,6 +8,7 @@ from contextlib import suppress
 from itertools import islice
 
 from distribution_manager.core.etcd.records import QueueMetadata
+from distribution_manager.core.queue_config.history_attributes import ARCHIVE
 from distribution_manager.core.queue_config.topic_attributes import SIZE
 from distribution_manager.frontends.sns import attributes
 from distribution_manager.frontends.sns.errors import error, invalid, missing, unsupported
@@ -20,6 +21,7 @@ from distribution_manager.service.queue_service import QueueService
 from distribution_manager.service.topic_service import TopicService
 from shadowq.protocol.text_validation import is_topic_name
 from shadowq.protocol.topics import TOPIC_NAME_CHARACTERS_MAX, TOPIC_PREFIX
+from shadowq.telemetry.logs import time_text
 
 PAGE_ITEMS_MAX = 100
 ARN_PARTS = 6
@@ -74,9 +76,10 @@ class Topics:
 
     async def delete(self, call: Call, request: Request) -> None:
         with suppress(NoSuchQueueError):
-            await call.queues.delete_queue(
-                await self.open(call, request.topic_arn), call.principal, call.begin_change()
-            )
+            topic = await self.open(call, request.topic_arn)
+            if ARCHIVE in topic.attributes and ARCHIVE in (await call.queues.read_again(topic)).attributes:
+                raise error("InvalidState", "Invalid state: Cannot delete a topic with an ArchivePolicy. Set it to {}.")
+            await call.queues.delete_queue(topic, call.principal, call.begin_change())
 
     async def list_all(self, call: Call, request: Request) -> Result:
         call.check_permission()
@@ -87,6 +90,8 @@ class Topics:
     async def get_attributes(self, call: Call, request: Request) -> Result:
         topic = await self.service.latest(await self.open(call, request.topic_arn))
         shown = attributes.shown(topic, self.arn_of(topic.name))
+        if ARCHIVE in shown:
+            shown["BeginningArchiveTime"] = time_text((await self.service.archive_start_ms(topic))[0] / 1000)
         if call.queues.why_unencrypted(topic.attributes):
             shown.pop("KmsMasterKeyId", None)
         return Result(attributes=shown)
@@ -95,7 +100,7 @@ class Topics:
         topic = await self.open(call, request.topic_arn)
         changes = attributes.stored(request.attribute_name, request.attribute_value, self.arn_of(topic.name))
         await call.queues.bar_earlier_attempts(topic, topic.home, call.begin_change(), call.principal)
-        await self.service.set_attributes(topic, changes)
+        await self.service.set_attributes(topic, changes, call.principal)
 
     async def tag(self, call: Call, request: Request) -> Result:
         topic = await self.open(call, request.resource_arn, "ResourceArn")

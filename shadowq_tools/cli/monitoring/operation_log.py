@@ -1,4 +1,4 @@
-"""``shadowq log`` lists what happened to a queue. ``shadowq replay`` puts a queue's messages into another queue."""
+"""``shadowq log`` lists what happened to a queue."""
 
 from __future__ import annotations
 
@@ -9,15 +9,14 @@ from collections.abc import Callable, Iterator, Mapping
 from itertools import chain
 from typing import Any, Final, cast
 
-from shadowq.admin.log import LogLine, LogOptions, LogRange, ReplayLine, ReplayOptions
+from shadowq.admin.log import LogLine, LogOptions, LogRange
 from shadowq.client.admin import AdminClient, ClusterError, Record
 from shadowq.protocol.commands import NO_END_MS
 from shadowq.telemetry.logs import printable, time_text
 from shadowq.text.terminal import notify, say
-from shadowq_tools.cli.arguments import add_local_command, positive_number, print_result, time_ms, whole_number
-from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client, choose_cluster
+from shadowq_tools.cli.arguments import add_local_command, positive_number, time_ms, whole_number
+from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
 from shadowq_tools.cli.monitoring.recent_requests import list_requests
-from shadowq_tools.cli.progress import ProgressBar
 
 WHO_CHARACTERS: Final = 22
 
@@ -27,7 +26,9 @@ class ShardLine(LogLine, total=False):
 
 
 def add_commands(commands: Any) -> None:
-    show = _command(commands, "log", run_log, "list what happened to a queue, or find clients' requests and errors")
+    show = add_range_command(
+        commands, "log", run_log, "list what happened to a queue, or find clients' requests and errors"
+    )
     show.add_argument("queue", nargs="?", metavar="QUEUE", help="without one, the managers' recent requests are listed")
     show.add_argument("--requests", action="store_true", help="list recent requests instead of the queue's operations")
     show.add_argument("--errors", action="store_true", help="list recent requests that failed")
@@ -36,19 +37,8 @@ def add_commands(commands: Any) -> None:
     show.add_argument("--follow", action="store_true", help="keep listing new operations; Ctrl-C ends it")
     show.add_argument("--bodies", action="store_true", help="print the messages' bodies too")
 
-    replay = _command(commands, "replay", run_replay, "copy the messages of a queue's log into another queue")
-    replay.add_argument("queue", metavar="QUEUE")
-    replay.add_argument(
-        "--into", metavar="TARGET", required=True, help="an existing queue of the same type (standard or FIFO)"
-    )
-    replay.add_argument(
-        "--rate", type=positive_number, default=0, metavar="N", help="messages per second (default: no limit)"
-    )
-    replay.add_argument("--dry-run", action="store_true", help="only count the messages")
-    replay.add_argument("--resume", default="", metavar="ID", help="continue an interrupted replay")
 
-
-def _command(commands: Any, name: str, run: Any, text: str) -> argparse.ArgumentParser:
+def add_range_command(commands: Any, name: str, run: Any, text: str) -> argparse.ArgumentParser:
     command = add_local_command(commands, name, run, text)
     command.add_argument("--shard", type=whole_number, metavar="N", help="which shard, if the queue has several")
     command.add_argument("--from", dest="first", type=positive_number, metavar="SEQ", help="begin with this log entry")
@@ -60,15 +50,17 @@ def _command(commands: Any, name: str, run: Any, text: str) -> argparse.Argument
         help="begin at 2026-01-31T12:00:00Z, for example, or 15m: fifteen minutes ago",
     )
     command.add_argument("--until", type=time_ms, metavar="TIME", help="end at this time")
+    add_partial(command)
     add_manager_options(command)
     return command
 
 
-# --- log -----------------------------------------------------------------------------------------------------------
+def add_partial(command: argparse.ArgumentParser) -> None:
+    command.add_argument("--partial", action="store_true", help="accept that the history lacks a part of the range")
 
 
 def run_log(options: argparse.Namespace) -> int:
-    query = cast("LogOptions", _range(options))
+    query = cast("LogOptions", range_of(options))
     if options.queue is None or options.requests or options.errors:
         return list_requests(options)
     for name in ("follow", "bodies"):
@@ -140,7 +132,7 @@ def operation_line(record: ShardLine) -> str:
 
 def _detail(record: Mapping[str, Any]) -> str:  # noqa: PLR0911 (a table)
     match record["operation"]:
-        case "send" | "publish" | "accept":
+        case "send" | "publish" | "accept" | "undo":
             return ", ".join(_message(message) for message in record["messages"])
         case "receive":
             given = [f"{message['id']} (delivery {message['delivery']})" for message in record.get("given", [])]
@@ -174,7 +166,8 @@ def _pause(pause: Record | None) -> str:
 
 
 def _message(message: Record) -> str:
-    parts = [message["id"]] if "id" in message else [f"message {message['number']} delivery {message['delivery']}"]
+    parts = [message["id"]] if "id" in message else [f"message {message['number']}"]
+    parts += [f"delivery {message['delivery']}"] if "delivery" in message else []
     parts += [f"{message['bytes']} B"] if "bytes" in message else []
     parts += [f"group {message['group']}"] if "group" in message else []
     parts += [f"to {','.join(message['recipients']) or 'no queue'}"] if "recipients" in message else []
@@ -182,69 +175,11 @@ def _message(message: Record) -> str:
     parts += [f"duplicate of {message['duplicate_of']}"] if "duplicate_of" in message else []
     parts += [f"refused {message['refused']}"] if "refused" in message else []
     parts += [f"subject {json.dumps(message['subject'])}"] if "subject" in message else []
-    parts += [json.dumps(message["body"])] if "body" in message else []
+    parts += [json.dumps(message[name]) for name in ("body", "error") if name in message]
     return " ".join(parts)
 
 
-# --- replay --------------------------------------------------------------------------------------------------------
-
-
-def run_replay(options: argparse.Namespace) -> int:
-    query = cast("ReplayOptions", _range(options)) | {"rate": str(options.rate)}
-    if options.resume:
-        query["id"] = options.resume
-    if options.dry_run:
-        query["dry_run"] = "1"
-    start: ReplayLine | None = None
-    progress: ReplayLine = {"type": "progress"}
-    # a manager counts only its own messages, so the counts are complete only if one manager did the whole replay
-    counts_complete = not options.resume
-    try:
-        with ProgressBar() as bar:
-            for record in admin_client(options).replay(options.queue, options.into, query):
-                if record["type"] == "notice":
-                    notify(record["text"])
-                elif record["type"] == "replay":
-                    counts_complete = counts_complete and not start
-                    start = start or record
-                else:
-                    progress = record
-                    if start and "messages" in record:
-                        entries = start["to"] - start["from"] + 1
-                        bar.show(record["next"] - start["from"], entries, f"{record['messages']} messages")
-                if record["type"] == "failed":
-                    raise ClusterError(record["text"])
-    except (KeyboardInterrupt, ClusterError) as error:
-        reason = str(error) or "interrupted"
-        raise ClusterError(f"{reason}{_how_to_resume(options, start, progress)}") from error
-    assert start is not None, "a replay begins with its range"
-    text = f"every message of the entries up to {start['to']} is in {options.into}"
-    if counts_complete:
-        verb = "would be put into" if options.dry_run else "are in"
-        text = (
-            f"{progress['messages']} messages {verb} {options.into}; {progress['left_out']} sends had made no message"
-        )
-    counts = {name: progress[name] if counts_complete else None for name in ("messages", "left_out")}
-    print_result(options, {"into": options.into, "from": start["from"], "to": start["to"], **counts}, text)
-    return 0
-
-
-def _how_to_resume(options: argparse.Namespace, start: ReplayLine | None, progress: ReplayLine) -> str:
-    if not start or options.dry_run:
-        return ""
-    first = progress.get("next", start["from"])
-    shard = "" if options.shard is None else f" --shard {options.shard}"
-    return (
-        f"; what came before entry {first} is in {options.into}; continue with: shadowq replay {options.queue} --into "
-        f"{options.into} --from {first} --to {start['to']} --resume {start['id']}{shard} "
-        f"{choose_cluster(options).options}"
-    )
-
-
-# --- arguments -----------------------------------------------------------------------------------------------------
-
-
-def _range(options: argparse.Namespace) -> LogRange:
+def range_of(options: argparse.Namespace) -> LogRange:
     """Which entries of which log. Raises ClusterError if the range must be empty."""
     if None not in (options.first, options.last) and options.first > options.last:
         raise ClusterError(f"--from {options.first} comes after --to {options.last}: swap them")
@@ -255,4 +190,4 @@ def _range(options: argparse.Namespace) -> LogRange:
     for name in ("from", "to", "since_ms", "until_ms"):
         if given[name] is not None:
             query[name] = str(given[name])
-    return query
+    return query | {"partial": "1"} if options.partial else query

@@ -21,7 +21,14 @@ from shadowq.protocol.tasks import FAILURE_ATTRIBUTE
 from shadowq.telemetry.logs import printable
 from shadowq.text.terminal import notify, say
 from shadowq.text.text_files import FILE_BYTES_MAX, TextFileError, decode, within_limit
-from shadowq_tools.cli.arguments import as_options, positive_number, print_result, time_ms
+from shadowq_tools.cli.arguments import (
+    REPEATED_PAIR,
+    as_options,
+    name_and_value,
+    positive_number,
+    print_result,
+    time_ms,
+)
 from shadowq_tools.cli.cluster_selection import add_cluster_command, admin_client
 from shadowq_tools.cli.monitoring.operation_log import all_logs, operation_line
 from shadowq_tools.cli.progress import ProgressBar
@@ -66,7 +73,9 @@ def add_commands(commands: Any) -> None:
     send = _command(verbs, "send", run_send, "send a message")
     send.add_argument("body", metavar="BODY", help="the message body; - reads it from standard input")
     send.add_argument("--group", default="", metavar="ID", help="its MessageGroupId")
-    send.add_argument("--attribute", type=_pair, action="append", default=[], metavar="NAME=VALUE", help="repeatable")
+    send.add_argument(
+        "--attribute", type=name_and_value, action="append", default=[], metavar="NAME=VALUE", help="repeatable"
+    )
     send.add_argument("--dry-run", action="store_true", help="only validate the message")
     send.add_argument("--resume", metavar="JOB", help="retry a failed send idempotently")
 
@@ -93,7 +102,7 @@ def _with_filters(command: argparse.ArgumentParser) -> argparse.ArgumentParser:
     add = command.add_argument_group("filters", "a message must match all given filters").add_argument
     add("--id", help="its message id")
     add("--body", metavar="TEXT", help="its body contains this text")
-    add("--attribute", type=_pair, action="append", metavar="NAME=VALUE", help="VALUE may end with *; repeatable")
+    add("--attribute", **REPEATED_PAIR)
     add("--group", metavar="ID", help="its MessageGroupId")
     add("--source", metavar="QUEUE", help="it is a dead letter of this queue")
     add("--cause", metavar="ID", help="its group's id, as printed by shadowq messages causes")
@@ -102,13 +111,6 @@ def _with_filters(command: argparse.ArgumentParser) -> argparse.ArgumentParser:
     add("--older-than", dest="until_ms", type=time_ms, metavar="AGE", help="such as 15m, 2h, 1d; or a time")
     add("--newer-than", dest="since_ms", type=time_ms, metavar="AGE", help="an age or a time, as for --older-than")
     return command
-
-
-def _pair(text: str) -> tuple[str, str]:
-    name, _, value = text.partition("=")
-    if not (name and value):
-        raise argparse.ArgumentTypeError(f"{text!r} is not NAME=VALUE")
-    return name, value
 
 
 def _filters(options: argparse.Namespace) -> MessagesQuery:

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from distribution_manager.access.principals import Principal
+from distribution_manager.access.principals import INTERNAL, Principal
 from distribution_manager.core.etcd.records import Grant
 from distribution_manager.core.events import CopiesUndeliverable
 from distribution_manager.core.limits import UNDELIVERABLE_LOG_PERIOD_MS
@@ -72,7 +72,7 @@ async def site() -> AsyncIterator[Site]:
 async def test_a_manager_with_an_old_record_obeys_acknowledged_changes_without_etcd(site: Site) -> None:
     subscription = await site.subscribe("a", raw=True)
     await site.publish("for a")
-    await site.topics.unsubscribe(site.first, subscription.id)
+    await site.topics.unsubscribe(site.first, subscription.id, INTERNAL)
     await site.subscribe("b", raw=True)
     site.manager.coordination.transact = None
     await site.publish("for b")

@@ -16,4 +16,4 @@ async def test_text_instead_of_a_number_is_refused(name: str, text: str) -> None
     """The call is refused before any node is asked."""
     nobody: Any = None
     with pytest.raises(MistakeError, match=f"{name}: .* is not a whole number"):
-        await locate(nobody, {name: text})
+        await locate(nobody, "q", {name: text})

@@ -32,7 +32,7 @@ class Peers:
         self.asked: list[str] = []
 
     async def ask(
-        self, address: str, method: str, path: str, timeout_s: float, *, query: dict[str, str]
+        self, address: str, method: str, path: str, timeout_s: float, *, body: bytes, query: dict[str, str]
     ) -> tuple[int, bytes]:
         self.asked.append(address)
         if address not in self.nodes:

@@ -6,7 +6,7 @@ import pytest
 
 from distribution_manager.admin.operation_log.log_reader import LoggedEntry
 from distribution_manager.admin.operation_log.log_records import LogRecord, records
-from distribution_manager.admin.operation_log.replay import ReplayCounts, arrivals
+from distribution_manager.admin.operation_log.selection import Counts, arrivals
 from shadowq.protocol.commands import (
     Accept,
     AcceptRows,
@@ -21,6 +21,7 @@ from shadowq.protocol.commands import (
     Delete,
     Describe,
     Entry,
+    EraseHistory,
     Export,
     Forget,
     Heading,
@@ -54,6 +55,7 @@ from shadowq.protocol.commands import (
     Submit,
     TaskOffer,
     Tick,
+    Undo,
     Upgrade,
     Watch,
 )
@@ -128,9 +130,10 @@ def test_every_command_has_a_name() -> None:
     assert record_of(Recall(b"call", 2), Items([]))["result"] == "ok"
     assert {record_of(one)["operation"] for one in (ListBars(), Bars([]))} == {"copy-retries"}
     assert record_of(AcceptRows("database/1", OUTBOX_MESSAGES))["operation"] == "send"
-    assert {AcceptRows, Bars, Forget, ListBars, Offer, Publish, Recall, TaskOffer, Watch, *map(type, COMMANDS)} == set(
-        Command.__args__
-    )  # type: ignore[attr-defined]
+    assert record_of(Undo("00/0", OUTBOX_MESSAGES))["operation"] == "undo"
+    assert record_of(EraseHistory())["operation"] == "erase-history"
+    named = {AcceptRows, Bars, EraseHistory, Forget, ListBars, Offer, Publish, Recall, TaskOffer, Undo, Watch}
+    assert named | set(map(type, COMMANDS)) == set(Command.__args__)
     words = [record["operation"] for record in records(logged(*COMMANDS), fifo=False, bodies=False)]
     assert words == [
         "takeover",
@@ -205,11 +208,11 @@ def test_a_duplicate_names_the_first_message() -> None:
 
 def taken(*commands: Command, outcomes: dict[int, OperationOutcome] | None = None) -> tuple[list[tuple[str, str]], int]:
     """(message id, body) of the messages that a replay takes, and the number of messages that it leaves out."""
-    counts = ReplayCounts()
+    counts = Counts()
     found = list(arrivals(logged(*commands, outcomes=outcomes), counts))
-    numbers = [number for number, _, _ in found]
+    numbers = [one.number for one in found]
     assert numbers == sorted(set(numbers)), "the target accepts only rising numbers"
-    return [(message_id(*identity), content.body) for _, identity, content in found], counts.left_out
+    return [(message_id(*one.identity), one.content.body) for one in found], counts.left_out
 
 
 def test_a_replay_takes_every_arrived_message_once() -> None:
@@ -233,7 +236,7 @@ def test_a_redriven_message_has_its_new_id() -> None:
     accepted = Accept("00/0", [OUTBOX_MESSAGES[0], redriven])
     new = (LIFE, 100, 1)
     assert [message["id"] for message in record_of(accepted)["messages"]] == [message_id(9, 1, 0), message_id(*new)]
-    assert [identity for _, identity, _ in arrivals(logged(accepted), ReplayCounts())] == [(9, 1, 0), new]
+    assert [one.identity for one in arrivals(logged(accepted))] == [(9, 1, 0), new]
 
 
 def test_each_request_of_a_bundle_has_a_record() -> None:

@@ -4,43 +4,51 @@ from __future__ import annotations
 
 import math
 from collections.abc import AsyncIterator
-from typing import Any
+from functools import partial
 
+import pytest
+
+from distribution_manager.admin.operation_log import batches
+from distribution_manager.admin.operation_log.log_api import Lines, Range
 from distribution_manager.admin.operation_log.log_reader import LoggedEntry
 from distribution_manager.admin.operation_log.replay import _Replay
+from shadowq.protocol.browsing import Filter
 from shadowq.protocol.commands import Content, Entry, Operation, Refusal, Send, Session
+from shadowq.protocol.errors import RejectedError
 from tests.unit.distribution_manager.memory_manager import start_memory_manager
 
 
 class Log:
     """Entries 5 to 7 of a queue's log. Each entry has one message."""
 
-    async def entries(self, after_seq: int, end_seq: int) -> AsyncIterator[LoggedEntry]:
+    async def between(self, after_seq: int, end_seq: int) -> AsyncIterator[LoggedEntry]:
         for seq in range(after_seq + 1, end_seq + 1):
             operation = Operation(0, seq, Send([Content(str(seq))]))
             yield LoggedEntry(Entry(1, seq, 1_000, [Session(1, 1)], [operation]), {}, {})
 
 
-async def test_refused_messages_are_not_counted_as_replayed() -> None:
+class Out(Lines):
+    async def write(self, line):
+        self.last = line
+
+
+async def test_refused_messages_are_not_counted_as_replayed(monkeypatch) -> None:
+    monkeypatch.setattr(batches, "RETRY_SECONDS", 0)
     manager = await start_memory_manager()
-    target = await manager.queues.create_queue("copy", {}, {})
-    written: list[dict[str, Any]] = []
+    source, target = [await manager.queues.create_queue(name, {}, {}) for name in ("orders", "copy")]
+    out, log = Out(), Log()
 
-    async def write(value: dict[str, Any]) -> None:
-        written.append(value)
+    async def replay() -> None:
+        sending = batches.Batches(partial(manager.queues.accept, target, "replay/" + "0" * 16))
+        await _Replay(manager.queues, source, out, sending, Filter()).run(log, Range(5, 7, math.inf, 1, 7, 0))
 
-    def replay() -> _Replay:
-        return _Replay(manager.queues, target, "0" * 16, write, rate=0, dry_run=False)
-
-    log: Any = Log()
     manager.refusal = Refusal.NO_ROOM
-    await replay().run(log, 5, 7, math.inf)
-    assert written[-1]["type"] == "failed"
-    assert "nearly full" in written[-1]["text"]
-    assert written[-1]["next"] == 5
+    with pytest.raises(RejectedError, match="nearly full"):
+        await replay()
+    assert out.next_seq() == 5
     manager.refusal = None
     for _ in range(2):
-        await replay().run(log, 5, 7, math.inf)
-        assert written[-1] == {"type": "end", "next": 8, "messages": 3, "left_out": 0, "purges": 0}
+        await replay()
+        assert (out.last["type"], out.last["next"], out.last["messages"], out.last["left_out"]) == ("end", 8, 3, 0)
         assert (await manager.queues.counts(target)).waiting == 3, "each message once"
     await manager.close()

@@ -159,7 +159,7 @@ def test_the_loss_of_a_region_is_counted_when_its_node_returns(
         )
         monkeypatch.setattr(checkpoint_policy, "CHECKPOINT_ROWS_MAX", 1)
         for node in "bc":
-            world.nodes[node].core.replicas[SHARD].retained._bytes_max = 0
+            world.nodes[node].core.replicas[SHARD].retained.share_bytes = 0
     assert world.take("m2", 10) == ["kept"]
     for _ in range(3):
         world.give("m2", "later")

@@ -1,0 +1,304 @@
+"""Chooses from a shard's log the messages that an undo or a replay puts back. It does no I/O.
+
+Model: a first reading of the log notes what became of each message, in one byte for each key. A second reading meets
+the messages' arrivals again, in their order, and takes those that are wanted.
+Invariant: an undo takes a deletion only if no Undo in the log has brought it back.
+"""
+
+from __future__ import annotations
+
+import enum
+import re
+from bisect import bisect_right
+from collections import defaultdict
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+import msgspec
+from msgspec.structs import astuple, replace
+
+from distribution_manager.admin.operation_log.log_reader import LoggedEntry
+from shadowq.protocol import commands
+from shadowq.protocol.browsing import Filter
+from shadowq.protocol.commands import Content, Heading, OutboxMessage, Published, ShardKey, Undo
+from shadowq.protocol.history import Fate, Identity, is_wanted
+from shadowq.protocol.ids import message_id
+from shadowq.protocol.log_pages import Given, Repeated, Taken
+from shadowq.protocol.prerelease import sent_id
+from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX, NO_OPTIONS
+
+PLACE_BITS = 12
+"""A message's number is its entry's seq, its operation's place and its own place. Each place has this many bits."""
+KEYS_PER_PAGE = 4_096
+REFERENCES_MAX = 1_000_000
+"""An undo remembers so many ids and names of tasks. Beyond that, tasks keep all their dependencies."""
+DEPENDENTS_NAMED_MAX = 20
+
+
+class Arrival(NamedTuple):
+    """A message that came into the queue. ``key`` is 0 before version 6. ``carried`` is it as another queue sent it."""
+
+    number: int
+    key: int
+    identity: Identity
+    content: Content
+    heading: Heading | None
+    command: commands.Command
+    carried: OutboxMessage | None = None
+
+
+class Counts(msgspec.Struct):
+    """``messages`` are put back, or would be. The others are left out: shadowq/admin/log.py describes them."""
+
+    messages: int = 0
+    left_out: int = 0
+    purges: int = 0
+    waiting: int = 0
+    cancelled: int = 0
+    returned: int = 0
+    missing: int = 0
+    dependents: int = 0
+    dependent_ids: list[str] = []
+
+
+def arrivals(logged: LoggedEntry, counts: Counts | None = None) -> Iterator[Arrival]:
+    """Yield the messages that this entry brought into the queue. ``counts`` gets those that it refused or knew."""
+    keys = defaultdict[Identity, list[int]](list)
+    for fate, key, identity, _ in reversed(logged.events):
+        if fate is Fate.ARRIVED:
+            keys[identity].append(key)
+    for index, operation in enumerate(logged.entry.operations):
+        number = (logged.entry.seq << 2 * PLACE_BITS) + (index << PLACE_BITS)
+        for place, (is_new, identity, content, carried) in enumerate(_offered(logged, index)):
+            if not (is_new if logged.happened is None else is_new is not False and keys[identity]):
+                if counts is not None:
+                    counts.left_out += 1
+                continue
+            heading, plain = carried.heading if carried else None, content
+            if isinstance(content, Published):
+                heading, plain = content.heading, Content(*astuple(content)[: len(Content.__struct_fields__)])
+            key = keys[identity].pop() if logged.happened else 0
+            yield Arrival(number + place, key, identity, plain, heading, operation.command, carried)
+
+
+def _offered(logged: LoggedEntry, index: int) -> Iterator[tuple[bool | None, Identity, Content, OutboxMessage | None]]:
+    """Each begins with whether the outcome says that it was stored. None: only the events can tell."""
+    entry, outcome = logged.entry, logged.outcomes.get(index)
+    operation = entry.operations[index]
+    command = operation.command
+
+    def is_stored(place: int, identity: Identity) -> bool:
+        sent = outcome.messages[place] if isinstance(outcome, commands.Sent) else None
+        return outcome is None or (isinstance(sent, tuple) and sent[1] == identity)
+
+    if isinstance(command, commands.Send | commands.Recur):
+        for place, content in enumerate(command.messages):
+            yield is_stored(place, identity := sent_id(entry, operation, place)), identity, content, None
+    elif isinstance(command, commands.AcceptRows):
+        for place, row in enumerate(command.messages):
+            yield is_stored(place, row.message_id), row.message_id, row.content, row
+    elif isinstance(command, commands.Accept):
+        session, is_void = entry.sessions[operation.session].id, isinstance(outcome, Repeated | commands.Refused)
+        for place, moved in enumerate(command.messages):
+            is_skipped = isinstance(outcome, Taken) and place < outcome.skipped
+            is_new = None if is_skipped and logged.happened else not (is_void or is_skipped)
+            yield is_new, moved.id_at_target(session, operation.counter, place), moved.content, moved
+
+
+def with_due_time(arrival: Arrival, arrived_ms: int, now_ms: int, queue_delay_ms: int) -> Content:
+    """Return its content, which then waits until the time at which it was due at first, and asks for nothing else."""
+    content, options = arrival.content, arrival.content.task or NO_OPTIONS
+    delay_ms = max(options.delay_ms, queue_delay_ms if content.delay_ms is None else content.delay_ms)
+    due_ms = max(arrived_ms + delay_ms, options.delay_until_unix_ms)
+    is_held = due_ms > now_ms and due_ms > arrived_ms and not (arrival.carried and arrival.carried.source)
+    kept = replace(NO_OPTIONS, priority=options.priority, delay_until_unix_ms=due_ms if is_held else 0)
+    return replace(content, task=None if kept == NO_OPTIONS else kept)
+
+
+class Course(enum.IntEnum):
+    """What a reading knows of a message."""
+
+    UNKNOWN = 0
+    WAITS = 1
+    ENDED = 2
+    CANCELLED = 3
+    DELETED = 4
+    """This and the next have happened in the range of an undo."""
+    PURGED = 5
+
+
+class Marks:
+    """One byte for each key."""
+
+    def __init__(self) -> None:
+        self._pages = defaultdict[int, bytearray](lambda: bytearray(KEYS_PER_PAGE))
+
+    def __getitem__(self, key: int) -> int:
+        page = self._pages.get(key // KEYS_PER_PAGE)
+        return page[key % KEYS_PER_PAGE] if page else 0
+
+    def __setitem__(self, key: int, mark: int) -> None:
+        self._pages[key // KEYS_PER_PAGE][key % KEYS_PER_PAGE] = mark
+
+
+class Wanted(NamedTuple):
+    """Which deletions an undo takes. ``again`` includes those of messages that an undo has brought."""
+
+    since_ms: int = 0
+    until_ms: int = 0
+    consumer: str = ""
+    filter: Filter = Filter()
+    again: bool = False
+
+    def names(self, *consumers: str) -> bool:
+        """A consumer is written as KEY@ADDRESS/WORKER, and each part names it too."""
+        return any(self.consumer in (one, *re.split("[@/]", one)) for one in consumers)
+
+
+@dataclass
+class Courses:
+    """The first reading. ``missing`` counts wanted deletions whose arrival came before it.
+
+    Those have keys from ``missing_key`` on, and after a purge they came after ``missing_ms``. ``begun_ms`` is the time
+    of an upgrade in the range, before which the log has no events.
+    """
+
+    wanted: Wanted = field(default_factory=Wanted)
+    missing: int = 0
+    missing_key: int | None = None
+    missing_ms: int | None = None
+    begun_ms: int = 0
+    found: int = 0
+    _marks: Marks = field(default_factory=Marks)
+    _purges: list[tuple[int, Course]] = field(default_factory=list)
+    _waiting: int = 0
+    _held_by_consumer: Marks = field(default_factory=Marks)
+
+    def of(self, key: int) -> int:
+        course, later = self._marks[key], bisect_right(self._purges, (key, Course.PURGED))
+        return self._purges[later][1] if course == Course.WAITS and later < len(self._purges) else course
+
+    def read(self, logged: LoggedEntry) -> None:
+        wanted, time_ms = self.wanted, logged.entry.unix_ms
+        in_range = wanted.since_ms <= time_ms <= wanted.until_ms
+        if wanted.consumer:
+            self._note_consumer(logged)
+        for fate, key, _, detail in logged.events:
+            if fate is Fate.ARRIVED:
+                self._marks[key], self._waiting = Course.WAITS, self._waiting + 1
+            elif fate is Fate.DELETED:
+                by_consumer = not wanted.consumer or self._held_by_consumer[key] or wanted.names(detail)
+                self._end(key, Course.DELETED if in_range and by_consumer else Course.ENDED)
+            elif fate in (Fate.CANCELLED, Fate.REMOVED):
+                self._end(key, Course.CANCELLED if fate is Fate.CANCELLED else Course.ENDED)
+            elif fate is Fate.PURGED and logged.happened:
+                self._purge(key, int(detail), logged.happened.oldest_ms, is_wanted=in_range and not wanted.consumer)
+            elif fate is Fate.BEGUN and time_ms >= wanted.since_ms:
+                self.begun_ms = time_ms
+
+    def _end(self, key: int, course: Course) -> None:
+        if (before := self._marks[key]) > Course.WAITS:  # A task that is cancelled while it runs leaves later.
+            return
+        self._marks[key], self._waiting = course, self._waiting - (before == Course.WAITS)
+        self.found += course is Course.DELETED
+        if course is Course.DELETED and before == Course.UNKNOWN:
+            self.missing, self.missing_key = self.missing + 1, min(key, self.missing_key or key)
+
+    def _purge(self, below_key: int, count: int, oldest_ms: int, *, is_wanted: bool) -> None:
+        if not self._purges or self._purges[-1][0] < below_key:
+            self._purges.append((below_key, Course.PURGED if is_wanted else Course.ENDED))
+        self.found += count * is_wanted
+        if is_wanted and count > self._waiting:
+            self.missing += count - self._waiting
+            self.missing_ms = oldest_ms if self.missing_ms is None else self.missing_ms
+        self._waiting = 0
+
+    def _note_consumer(self, logged: LoggedEntry) -> None:
+        """A delete counts by its caller. A worker's name is only in the receive that gave it the handle."""
+        for index, operation in enumerate(logged.entry.operations):
+            command, outcome = operation.command, logged.outcomes.get(index)
+            if isinstance(command, commands.Receive) and isinstance(outcome, Given):
+                for key, _, _ in outcome.messages:
+                    self._held_by_consumer[key] = self.wanted.names(command.consumer)
+            elif isinstance(command, commands.Delete) and self.wanted.names(logged.caller_of(operation)):
+                for key, _ in command.handles:
+                    self._held_by_consumer[key] = True
+
+
+class Returned:
+    """What the Undos in a queue's logs have brought back. ``seen`` is how far each of those logs was read."""
+
+    def __init__(self) -> None:
+        self.keys = defaultdict[ShardKey, Marks](Marks)
+        self.seen: dict[ShardKey, int] = {}
+
+    def read(self, shard: ShardKey, logged: LoggedEntry) -> None:
+        self.seen[shard] = max(logged.entry.seq, self.seen.get(shard, 0))
+        for index, operation in enumerate(logged.entry.operations):
+            if isinstance(command := operation.command, Undo) and isinstance(
+                logged.outcomes.get(index), commands.Reached
+            ):
+                for message in command.messages:
+                    self.keys[command.source][message.number] = True
+
+
+@dataclass
+class Undoing:
+    """The second reading. ``keeps_statuses`` means that other tasks may depend on any message, by its id."""
+
+    courses: Courses
+    returned: Marks
+    counts: Counts
+    keeps_statuses: bool
+    queue_delay_ms: int = 0
+    _references: set[int] = field(default_factory=set)
+
+    @property
+    def may_have_dependents(self) -> bool:
+        return bool(self._references)
+
+    def read(self, logged: LoggedEntry, now_ms: int) -> Iterator[OutboxMessage]:
+        wanted = self.courses.wanted
+        for arrival in arrivals(logged):
+            course, content = self.courses.of(arrival.key), arrival.content
+            is_chosen = course >= Course.DELETED and is_wanted(content, wanted.filter)
+            if not is_chosen:
+                self._check_dependent(arrival, course)
+            elif self.returned[arrival.key] or (type(arrival.command) is Undo and not wanted.again):
+                self.counts.returned += 1
+            else:
+                self.counts.messages += 1
+                yield self._again(arrival, logged.entry.unix_ms, now_ms)
+            is_known = self.keeps_statuses or content.task
+            if is_known and (is_chosen or course == Course.PURGED) and len(self._references) < REFERENCES_MAX:
+                names = message_id(*arrival.identity), (content.task or NO_OPTIONS).name
+                self._references.update(hash((content.group_id, name)) for name in names if name)
+
+    def _parents(self, content: Content) -> tuple[str, ...]:
+        """These are the dependencies that come back too, or were purged. It had met the others."""
+        after, known = (content.task or NO_OPTIONS).after, self._references
+        return tuple(one for one in after if hash((content.group_id, one)) in known or len(known) >= REFERENCES_MAX)
+
+    def _check_dependent(self, arrival: Arrival, course: int) -> None:
+        has_run = course in (Course.ENDED, Course.DELETED) and type(arrival.command) is not Undo
+        if has_run and self._parents(arrival.content):
+            self.counts.dependents += 1
+            if len(self.counts.dependent_ids) < DEPENDENTS_NAMED_MAX:
+                self.counts.dependent_ids.append(message_id(*arrival.identity))
+
+    def _again(self, arrival: Arrival, arrived_ms: int, now_ms: int) -> OutboxMessage:
+        """A task keeps its name, deadline and completion event. A dead letter keeps its source, and all its options."""
+        carried, content = arrival.carried, with_due_time(arrival, arrived_ms, now_ms, self.queue_delay_ms)
+        if carried is not None and carried.source and (carried.copy or not carried.redriven):
+            return OutboxMessage(arrival.key, arrival.identity, arrival.content, now_ms, "", carried.source)
+        if (asked := arrival.content.task) is not None:
+            task = replace(
+                asked.lasting(),
+                delay_until_unix_ms=(content.task or NO_OPTIONS).delay_until_unix_ms,
+                expires_unix_ms=asked.expires_unix_ms,
+                unique_key=asked.unique_key if asked.unique_key.startswith(EXCLUSIVE_KEY_PREFIX) else "",
+                after=self._parents(arrival.content),
+            )
+            content = replace(content, task=task)
+        return OutboxMessage(arrival.key, arrival.identity, content, now_ms, "")

@@ -1,0 +1,177 @@
+"""``GET /admin/trace``: finds messages in the histories of queues and topics, and follows each through all of them.
+
+Model: nodes search their own logs, newest first, and the shards take turns. For each find, the entries whose events
+have the message's id make its story in one queue. The story goes on wherever it came from or went: trace_steps.py.
+Invariant: the answer says so if it may lack a message or a part of its story.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator
+from dataclasses import dataclass, field
+
+from aiohttp import web
+from msgspec.structs import replace
+
+from distribution_manager.admin.handlers import Handlers
+from distribution_manager.admin.operation_log.log_api import LOG_ERRORS, Lines, filter_in, lines, numbers_in
+from distribution_manager.admin.operation_log.log_reader import IncompleteError, LoggedEntry, LogReader, MistakeError
+from distribution_manager.admin.operation_log.selection import arrivals
+from distribution_manager.admin.operation_log.trace_steps import Lead, Story, subscription_steps
+from distribution_manager.admin.route_dispatch import Call, RefusalError, handles
+from distribution_manager.core.etcd.records import QueueMetadata, meta_key
+from distribution_manager.core.manager import ManagerCore
+from distribution_manager.core.queue_config.queue_attributes import decode_queue
+from shadowq.admin import routes
+from shadowq.admin.log import TraceLine, TraceQuery
+from shadowq.net.peer_http import Asks
+from shadowq.protocol import versions
+from shadowq.protocol.browsing import Filter
+from shadowq.protocol.commands import Configure, ShardKey, encode
+from shadowq.protocol.history import Fate, Identity, Search, has_text, needle_for_key
+from shadowq.protocol.ids import is_message_id, message_id, parts_of_id
+from shadowq.protocol.topics import is_topic
+from shadowq.telemetry.logs import time_text
+
+MESSAGES_DEFAULT, MESSAGES_MAX = 10, 100
+SEARCHES_MAX = 8
+"""So many shards are searched at once."""
+ENTRIES_PER_STORY_MAX = 2_000
+CLOCKS_APART_MS_MAX = 60_000
+NAMED_MAX = 5
+
+
+class TraceApi(Handlers):
+    @handles(routes.TRACE, LOG_ERRORS)
+    async def handle(self, call: Call[TraceQuery]) -> web.StreamResponse:
+        query, text = call.query, call.query.get("text", "")
+        (since_ms, limit), bodies = numbers_in(query, "since_ms", "limit"), query.get("bodies") == "1"
+        identity = parts_of_id(named) if is_message_id(named := text.strip().lower()) else None
+        wanted = Filter() if identity else replace(filter_in(query), body=text)
+        if identity is None and wanted == Filter():
+            raise MistakeError("give a message's id, an attribute, or text of its body")
+        if identity is None and not bodies:
+            raise MistakeError("a search for text or attributes needs bodies=1, and so the role read")
+        if not self._queues.supports(versions.HISTORY):
+            raise RefusalError(409, "a trace needs a cluster at version 6: run shadowq upgrade --finish")
+        known = self._core.directory.queues.values()
+        queues = [self._known_queue(query["queue"])] if query.get("queue") else list(known)
+        queues.sort(key=lambda one: not is_topic(one.name))
+        async with lines(call.request) as out:
+            trace = _Trace(self._core, self._peers, out, bodies)
+            asked = Search([encode(identity)] if identity else [], wanted, since_ms=since_ms)
+            has_more = await trace.run(queues, asked, identity, min(limit or MESSAGES_DEFAULT, MESSAGES_MAX))
+            late = sorted((one for one in trace.horizons.items() if one[1] > since_ms), key=lambda one: -one[1])
+            if late and since_ms and query.get("partial") != "1":
+                raise IncompleteError.before(*late[0])
+            if late:
+                named = ", ".join(f"{name} at {time_text(start_ms / 1000)}" for name, start_ms in late[:NAMED_MAX])
+                others = f", and that of {len(late) - NAMED_MAX} other queues earlier" * (len(late) > NAMED_MAX)
+                await out.write({"type": "notice", "text": f"the history begins: for {named}{others}"})
+            await out.write({"type": "end", "more": has_more, "horizon_ms": late[0][1] if late else 0})
+        return out.response
+
+
+@dataclass
+class _Trace:
+    core: ManagerCore
+    peers: Asks
+    out: Lines[TraceLine]
+    bodies: bool
+    horizons: dict[str, int] = field(default_factory=dict)
+    _seen: set[tuple[str, Identity]] = field(default_factory=set)
+    _readers: dict[ShardKey, LogReader] = field(default_factory=dict)
+
+    def _reader(self, shard: ShardKey) -> LogReader:
+        return self._readers.get(shard) or self._readers.setdefault(shard, LogReader(self.core, self.peers, shard))
+
+    async def run(self, queues: list[QueueMetadata], asked: Search, identity: Identity | None, limit: int) -> bool:
+        """Write a line for each message. Return whether there are more than ``limit``."""
+        told = 0
+        async for queue, shard, seq in self._finds(queues, asked):
+            async for logged in self._reader(shard).each([seq]):
+                # A message that was sent here has no earlier steps, but one that came from elsewhere may have.
+                matches = [one for one in arrivals(logged) if has_text(one.content, asked.filter)]
+                starts = {one.identity: 0 if one.carried else logged.entry.unix_ms for one in reversed(matches)}
+                for found, since_ms in ({identity: 0} if identity else starts).items():
+                    if (queue.name, found) in self._seen:
+                        continue
+                    if told == limit:
+                        return True
+                    told += await self._tell(Lead(queue.name, (found,), since_ms))
+        return False
+
+    async def _finds(
+        self, queues: list[QueueMetadata], asked: Search
+    ) -> AsyncIterator[tuple[QueueMetadata, ShardKey, int]]:
+        waiting = deque((queue, shard, asked) for queue in queues for shard in queue.shard_keys)
+        while waiting:
+            turn = [waiting.popleft() for _ in range(min(SEARCHES_MAX, len(waiting)))]
+            answers = await asyncio.gather(*(self._reader(shard).search(one) for _, shard, one in turn))
+            for (queue, shard, one), found in zip(turn, answers, strict=True):
+                self.horizons[queue.name] = max(found.horizon_ms, self.horizons.get(queue.name, 0))
+                if found.up_to_seq:
+                    waiting.append((queue, shard, replace(one, up_to_seq=found.up_to_seq)))
+                for seq in found.seqs:
+                    yield queue, shard, seq
+            await self.out.now_and_then(lambda: None)
+
+    async def _tell(self, first: Lead) -> bool:
+        """Return False if the story has ended before the period of its queue's history, and so is not told."""
+        story, leads, is_current = Story(self.bodies), deque([first]), False
+        while leads:
+            lead = leads.popleft()
+            if (queue := self.core.directory.queue(lead.queue)) is None:
+                story.gaps.append(f"{lead.queue} has been deleted, and its history with it")
+                continue
+            identities = [one for one in await self._identities(queue, lead) if (queue.name, one) not in self._seen]
+            self._seen.update((queue.name, one) for one in identities)
+            for shard in queue.shard_keys if identities else ():
+                is_current |= await self._read(story, queue, shard, lead._replace(identities=tuple(identities)))
+            leads += story.take_leads(self.core.directory.queues)
+            await self.out.now_and_then(lambda: None)
+        if is_current:
+            await self.out.write(story.line(message_id(*first.identities[0]), first.queue))
+        return is_current
+
+    async def _identities(self, queue: QueueMetadata, lead: Lead) -> list[Identity]:
+        """A copy's id does not tell that of its original, but its number in the outbox does."""
+        if lead.copied is None:
+            return list(lead.identities)
+        shard, number = lead.copied
+        seqs = await self._reader(shard).find([needle_for_key(Fate.COPIED, number)])
+        events = [event async for logged in self._reader(shard).each(seqs) for event in logged.events]
+        return [identity for fate, key, identity, _ in events if (fate, key) == (Fate.COPIED, number)]
+
+    async def _read(self, story: Story, queue: QueueMetadata, shard: ShardKey, lead: Lead) -> bool:
+        """Add what happened in one shard. Return whether the message is still there, or was within the period."""
+        reader, needles = self._reader(shard), [encode(one) for one in lead.identities]
+        since_ms = lead.since_ms and lead.since_ms - CLOCKS_APART_MS_MAX
+        if not (seqs := await reader.find(needles, since_ms, ENTRIES_PER_STORY_MAX)):
+            return False
+        if len(seqs) >= ENTRIES_PER_STORY_MAX:
+            story.gaps.append(f"only its last {len(seqs)} steps in {queue.name} are shown")
+        life, last_ms = story.life_in(queue, lead.identities), 0
+        async for logged in reader.each(seqs):
+            last_ms = logged.entry.unix_ms
+            for arrival in life.read(logged):
+                record = await self._record_before(reader, queue, logged)
+                story.moments[queue.name][-1].texts += subscription_steps(arrival, record, bodies=self.bodies)
+        purges = await reader.find([needle_for_key(Fate.PURGED)], last_ms) if life.keys else []
+        async for logged in reader.each(purges[-2:]):
+            life.read(logged)
+            last_ms = logged.entry.unix_ms
+        life.end()
+        return bool(life.keys) or last_ms >= reader.horizon_ms
+
+    async def _record_before(self, reader: LogReader, topic: QueueMetadata, logged: LoggedEntry) -> QueueMetadata:
+        """Return the topic's record as it was at this entry, or its present one if the history lacks that."""
+        seqs = []
+        if topic.modified_ms >= logged.entry.unix_ms - CLOCKS_APART_MS_MAX:
+            seqs = await reader.find([needle_for_key(Fate.CONFIGURED)], count_max=NAMED_MAX, up_to_seq=logged.entry.seq)
+        commands = [one.command async for earlier in reader.each(seqs) for one in earlier.entry.operations]
+        records = [one.queue for one in commands if isinstance(one, Configure) and one.queue.value]
+        newest = max(records, key=lambda one: one.version, default=None)
+        return decode_queue(meta_key(topic.queue_id), newest.value) if newest else topic

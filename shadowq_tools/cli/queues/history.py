@@ -1,0 +1,254 @@
+"""The commands that use a queue's history: ``history``, ``trace``, ``undo`` and ``replay``."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import shlex
+from collections.abc import Iterable
+from typing import Any, Final, cast
+
+from shadowq.admin import routes
+from shadowq.admin.log import QueueHistory, ReplayLine, ReplayOptions, TraceLine, TraceQuery, UndoQuery
+from shadowq.client.admin import ClusterError
+from shadowq.protocol.ids import is_message_id
+from shadowq.telemetry.logs import printable, time_text
+from shadowq.text.terminal import notify, say
+from shadowq.v1 import FUNCTION
+from shadowq_tools.cli.arguments import REPEATED_PAIR, duration_s, positive_number, print_result, time_ms
+from shadowq_tools.cli.cluster_selection import add_cluster_command, admin_client, choose_cluster
+from shadowq_tools.cli.monitoring.operation_log import add_partial, add_range_command, range_of
+from shadowq_tools.cli.progress import ProgressBar
+
+LEFT_OUT: Final = {
+    "waiting": "are still in the queue (--waiting takes them too)",
+    "cancelled": "were cancelled",
+    "returned": "were put back before",
+    "missing": "are no longer in the history",
+    "left_out": "were duplicates, or refused",
+}
+
+
+def add_commands(commands: Any) -> None:
+    history = add_cluster_command(commands, "history", run_history, "show, limit or erase the history of a queue")
+    history.add_argument("queue", metavar="QUEUE")
+    add = history.add_mutually_exclusive_group().add_argument
+    add("--keep", type=_period, metavar="TIME", help="keep it for this long, such as 30d; none keeps none; or default")
+    add("--erase", action="store_true", help="erase all of it up to now; this cannot be undone")
+
+    trace = add_cluster_command(commands, "trace", run_trace, "tell what happened to a message, also after it is gone")
+    add = trace.add_argument
+    add("text", nargs="?", metavar="TEXT", help="a message's id, or text of its body or an attribute")
+    add("--attribute", **REPEATED_PAIR)
+    add("--queue", metavar="QUEUE", help="search only here, and follow what is found (default: all queues and topics)")
+    add("--since", type=time_ms, metavar="TIME", help="search back to this time or age, such as 2h")
+    add("--limit", type=positive_number, metavar="N", help="how many messages, the newest first (default: 10)")
+    add("--bodies", action="store_true", help="with an id, also print the body and errors, as other searches do")
+    add_partial(trace)
+
+    undo = add_cluster_command(commands, "undo", run_undo, "put deleted or purged messages back into their queue")
+    add = undo.add_argument
+    add("queue", metavar="QUEUE")
+    add(
+        "--since",
+        type=time_ms,
+        required=True,
+        metavar="TIME",
+        help="they were deleted after this time or age, such as 2h",
+    )
+    add("--until", type=time_ms, metavar="TIME", help="and before this one (default: now)")
+    add("--consumer", metavar="NAME", help="by this access key, address or worker")
+    add("--again", action="store_true", help="also messages that an undo has put back, and that were deleted again")
+    add_partial(undo)
+
+    replay = add_range_command(
+        commands, "replay", run_replay, "copy the messages of a queue's history into another queue"
+    )
+    add = replay.add_argument
+    add("queue", metavar="QUEUE")
+    add("--into", metavar="TARGET", required=True, help="an existing queue of the same type (standard or FIFO)")
+    add("--waiting", action="store_true", help="also messages that are still in the queue")
+    add("--resume", default="", metavar="ID", help="continue an interrupted replay")
+    for add in undo.add_argument, replay.add_argument:
+        add("--function", metavar="NAME", help="only the tasks of this function")
+        add("--attribute", **REPEATED_PAIR)
+        add("--body", metavar="TEXT", help="only messages whose body contains this text")
+        add("--group", metavar="ID", help="only messages with this MessageGroupId")
+        add("--rate", type=positive_number, default=0, metavar="N", help="messages per second (default: no limit)")
+        add("--dry-run", action="store_true", help="only count the messages")
+
+
+def _period(text: str) -> str:
+    named = {"none": "0", "0": "0", "default": ""}
+    return named[text] if text in named else str(duration_s(text))
+
+
+def _query(options: argparse.Namespace, flags: Iterable[str] = (), **named: object) -> dict[str, str]:
+    """Empty values are passed on, and refused: a shell variable that is not set must not match everything."""
+    query = {name: str(value) for name, value in named.items() if value is not None}
+    function = getattr(options, "function", None)
+    if pairs := [*(options.attribute or ()), *([] if function is None else [(FUNCTION, function)])]:
+        query["attributes"] = json.dumps({name: [text for of, text in pairs if of == name] for name, _ in pairs})
+    return query | {name: "1" for name in flags if getattr(options, name)}
+
+
+def run_history(options: argparse.Namespace) -> int:
+    request = (
+        routes.ERASE_HISTORY({"queue": options.queue}) if options.erase else routes.HISTORY({"queue": options.queue})
+    )
+    if options.keep is not None:
+        request = routes.SET_HISTORY({"queue": options.queue, "seconds": options.keep})
+    history = admin_client(options).call(request)
+    print_result(options, history, _history_text(history, is_erased=options.erase))
+    return 0
+
+
+def _history_text(history: QueueHistory, *, is_erased: bool) -> str:
+    queue, seconds = history["queue"], history["seconds"]
+    if is_erased or seconds == 0:
+        return (
+            f"{queue} {'has had its history erased' if is_erased else 'keeps no history'}. Backups keep what they have."
+        )
+    start = time_text((history["horizon_ms"] or history["created_ms"]) / 1000)
+    period = "the nodes' default period" if seconds is None else f"{seconds / 86_400:.3g} days"
+    whole = "" if history["horizon_ms"] else ", when it was created"
+    return (
+        f"The history of {queue} is complete since {start}{whole}. It is kept for {period}, if the disk budget allows."
+    )
+
+
+# --- trace ---------------------------------------------------------------------------------------------------------
+
+
+def run_trace(options: argparse.Namespace) -> int:
+    options.bodies |= bool(options.attribute) or not is_message_id((options.text or "").strip().lower())
+    named = {"text": options.text, "queue": options.queue, "since_ms": options.since, "limit": options.limit}
+    told: set[tuple[str, str]] = set()
+    for line in admin_client(options).trace(cast("TraceQuery", _query(options, ("bodies", "partial"), **named))):
+        if line["type"] == "message" and (line["queue"], line["id"]) not in told:
+            told.add((line["queue"], line["id"]))
+            say(json.dumps(line) if options.json else _story(line), flush=True)
+        elif line["type"] == "failed":
+            raise ClusterError(line["text"])
+        elif line["type"] == "notice":
+            notify(line["text"])
+        elif line.get("more"):
+            notify("there are more such messages: narrow the search, or raise --limit")
+    if not told:
+        raise ClusterError("no history has such a message")
+    return 0
+
+
+def _story(line: TraceLine) -> str:
+    width = max((len(step["queue"]) for step in line["steps"]), default=0)
+    rows = [f"message {line['id']}" + (f"  {json.dumps(line['body'], ensure_ascii=False)}" if "body" in line else "")]
+    rows += [f"  {step['time']}  {step['queue']:<{width}}  {step['text']}" for step in line["steps"]]
+    rows += [f"  It is still in {', '.join(line['waits_in'])}."] if line["waits_in"] else []
+    rows += [f"  This is incomplete: {gap}." for gap in line["gaps"]]
+    return "\n".join(map(printable, rows)) + "\n"
+
+
+# --- undo and replay -----------------------------------------------------------------------------------------------
+
+
+def run_undo(options: argparse.Namespace) -> int:
+    named = {name: getattr(options, name) for name in ("queue", "consumer", "body", "group", "rate")}
+    query = _query(options, ("dry_run", "again", "partial"), since_ms=options.since, until_ms=options.until, **named)
+    run = _Run()
+    try:
+        run.follow(admin_client(options).undo(cast("UndoQuery", query)))
+    except (KeyboardInterrupt, ClusterError) as error:
+        times = f"--since {time_text(options.since / 1000)} --until {time_text(run.start.get('until_ms', 0) / 1000)}"
+        resume = f". To do the rest, run it again with {times}" if run.has_begun and not options.dry_run else ""
+        raise ClusterError(f"{str(error) or 'interrupted'}{resume}") from error
+    count, named_ids = run.last["messages"], run.last["dependent_ids"]
+    left_out = run.last.copy()
+    verb = "would be" if options.dry_run else "was" if count == 1 else "were"
+    text = f"{_messages(count)} {verb} put back into {options.queue}"
+    if run.starts > 1 and not options.dry_run:  # The last manager cannot tell this undo's messages from earlier ones.
+        text = f"{_messages(count + run.last['returned'])} are back in {options.queue}"
+        left_out["returned"] = 0
+    if dependents := run.last["dependents"]:
+        listed = ", ".join(named_ids) + ", ..." * (dependents > len(named_ids))
+        text += f"\nTasks that depend on them have run, and do not run again ({dependents}): {listed}"
+    shown = {name: value for name, value in (run.start | run.last).items() if name != "type"}
+    print_result(options, {"queue": options.queue, **shown}, text + _left_out(left_out))
+    return 0
+
+
+def run_replay(options: argparse.Namespace) -> int:
+    chosen = _query(options, ("dry_run", "waiting"), body=options.body, group=options.group, rate=options.rate)
+    query = cast("ReplayOptions", range_of(options) | chosen | ({"id": options.resume} if options.resume else {}))
+    run = _Run()
+    try:
+        run.follow(admin_client(options).replay(options.queue, options.into, query))
+    except (KeyboardInterrupt, ClusterError) as error:
+        raise ClusterError(f"{str(error) or 'interrupted'}{_how_to_resume(options, run)}") from error
+    # A manager counts only its own messages, so the counts are complete only if one manager did the whole replay.
+    is_counted, start, count = not options.resume and run.starts == 1, run.start, run.last["messages"]
+    text = f"every message of the entries up to {start['to']} is in {options.into}"
+    if is_counted:
+        verb = "would be put into" if options.dry_run else "is in" if count == 1 else "are in"
+        text = f"{_messages(count)} {verb} {options.into}"
+    names = "messages", "left_out", "waiting", "cancelled"
+    counts = {name: run.last.get(name, 0) if is_counted else None for name in names}
+    shown = {
+        "into": options.into,
+        "from": start["from"],
+        "to": start["to"],
+        "horizon_ms": run.last.get("horizon_ms", 0),
+    }
+    print_result(options, shown | counts, text + _left_out(run.last))
+    return 0
+
+
+class _Run:
+    """The first and the latest line of an undo or a replay. ``starts`` counts the managers that have worked on it."""
+
+    def __init__(self) -> None:
+        self.start: ReplayLine = {"type": "replay"}
+        self.last: ReplayLine = {"type": "progress"}
+        self.starts, self.has_begun = 0, False
+
+    def follow(self, lines: Iterable[ReplayLine]) -> None:
+        with ProgressBar() as bar:
+            for line in lines:
+                if line["type"] == "notice":
+                    notify(line["text"])
+                elif line["type"] == "replay":
+                    self.start, self.starts = line | self.start, self.starts + 1
+                else:
+                    self.last, self.has_begun = line, self.has_begun or "--partial" not in line.get("text", "")
+                if line["type"] == "progress":
+                    first, text = self.start.get("from", 0), _messages(line["messages"])
+                    total = line["found"] if "found" in line else self.start["to"] - first + 1
+                    bar.show(line["next"] - first if "next" in line else line["messages"], max(1, total), text)
+                if line["type"] == "failed":
+                    raise ClusterError(line["text"])
+
+
+def _messages(count: int) -> str:
+    return f"{count} message{'s' * (count != 1)}"
+
+
+def _left_out(end: ReplayLine) -> str:
+    lines = [f"\nleft out: {end.get(name)} that {why}" for name, why in LEFT_OUT.items() if end.get(name)]
+    if horizon_ms := end.get("horizon_ms"):
+        lines.append(f"\nThis is incomplete: the history begins at {time_text(horizon_ms / 1000)}")
+    return "".join(lines)
+
+
+def _how_to_resume(options: argparse.Namespace, run: _Run) -> str:
+    if not run.starts or options.dry_run:
+        return ""
+    start, first = run.start, run.last.get("next", run.start["from"])
+    words = [] if options.shard is None else ["--shard", str(options.shard)]
+    words += ["--until", time_text(options.until / 1000)] if options.until else []
+    words += [f"--{name}={getattr(options, name)}" for name in ("function", "body", "group") if getattr(options, name)]
+    words += [f"--attribute={name}={value}" for name, value in options.attribute or ()]
+    words += [f"--{name}" for name in ("waiting", "partial") if getattr(options, name)]
+    words = ["--from", str(first), "--to", str(start["to"]), "--resume", start["id"], *words]
+    return (
+        f"; what came before entry {first} is in {options.into}; continue with: shadowq replay {options.queue} --into "
+        f"{options.into} {shlex.join(words)} {choose_cluster(options).options}"
+    )

@@ -1,0 +1,168 @@
+"""A bad release is undone while a region dies, and a history outlives all the hosts that wrote it."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import threading
+import time
+import urllib.request
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from itertools import count
+
+import boto3
+import pytest
+from botocore.config import Config
+
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.commands import Commands
+from shadowq_tools.local_cluster.distances import Distances
+from tests import faults
+from tests.histories import Operator, consume, moment
+from tests.supervisor import run
+from tests.tasks.client import Queue, entry
+from tests.waiting import wait_for
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(400)]
+
+WAIT_S = 90
+
+
+def client(cluster, region):
+    config = Config(proxies={}, retries={"mode": "standard", "total_max_attempts": 20})
+    return boto3.Session("x", "x", region_name="us-east-1").client(
+        "sqs", endpoint_url=cluster.endpoints[region], config=config
+    )
+
+
+class Shop:
+    """Every second order is a refund. While ``is_broken``, the consumer deletes those without handling them."""
+
+    def __init__(self, queue):
+        self.queue, self.is_broken, self.ended, self.turn = queue, False, threading.Event(), threading.Lock()
+        self.sent, self.lost, self.handled = [], [], Counter()
+
+    def produce(self):
+        for first in count(0, 4):
+            orders = [f"{'refund' if number % 2 else 'charge'} {number}" for number in range(first, first + 4)]
+            assert not self.queue.send_batch(*map(entry, orders))
+            self.sent += orders
+            if self.ended.wait(0.6):
+                return
+
+    def consume(self):
+        with self.turn:
+            for message in self.queue.receive(wait_s=1):
+                if self.is_broken and message["Body"].startswith("refund"):
+                    self.lost.append(message["Body"])
+                else:
+                    self.handled[message["Body"]] += 1
+                self.queue.delete(message)
+
+    def keep_consuming(self):
+        while not self.ended.wait(0.01):
+            self.consume()
+
+    def deploy(self, *, is_broken, at_a_second=False):
+        """Return a time at which nothing was deleted. It can be rounded down ``at_a_second``."""
+        with self.turn:
+            self.is_broken = is_broken
+            time.sleep(1.1 * at_a_second)
+            return moment()
+
+
+def test_exactly_the_lost_messages_are_handled_once_although_a_region_dies_during_the_undo(tmp_path):
+    with (
+        LocalCluster(tmp_path, regions="abc", port=0, distances=Distances(40)) as cluster,
+        ThreadPoolExecutor() as pool,
+    ):
+        shop = Shop(Queue(client(cluster, "c"), client(cluster, "a"), name="orders", PreferredPrimaryRegion="a"))
+        running = [pool.submit(shop.produce), pool.submit(shop.keep_consuming)]
+        try:
+            wait_for(lambda: len(shop.handled) > 10, WAIT_S)
+            since = shop.deploy(is_broken=True)
+            wait_for(lambda: len(shop.lost) >= 50, WAIT_S)
+            words = ["undo", "orders", "--since", since, "--until", shop.deploy(is_broken=False), "--body", "refund"]
+            assert Operator(cluster).result(*words, "--dry-run")["messages"] == len(shop.lost)
+            command = [sys.executable, "-m", "distribution_manager", *words, "--rate", "5", "--data", str(tmp_path)]
+            with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as undo:
+                wait_for(lambda: len(shop.handled.keys() & shop.lost) >= 3, WAIT_S)
+                assert faults.owner_of(cluster, "orders") == "manager-a"
+                cluster.kill("node-a", "manager-a")
+                assert not shop.handled.keys() >= set(shop.lost), "the undo must still be under way"
+                printed = undo.communicate(timeout=WAIT_S)[0]
+            assert undo.returncode == 0, printed
+            assert printed.startswith(f"{len(shop.lost)} messages are back in orders"), printed
+        finally:
+            shop.ended.set()
+        for one in running:
+            one.result()
+        assert Operator(cluster).result(*words)["messages"] == 0
+        wait_for(lambda: shop.consume() or shop.handled.keys() >= set(shop.sent), WAIT_S)
+        shop.consume()
+        assert shop.handled == Counter(shop.sent)
+
+
+class SmallNodes(Commands):
+    def __init__(self, *options):
+        super().__init__()
+        self.options = options
+
+    def node(self, *arguments):
+        return [*super().node(*arguments), *self.options]
+
+
+def fill(queue, batches):
+    for batch in range(batches):
+        assert not queue.send_batch(*(entry(f"{batch} {place} ".ljust(50_000, "x")) for place in range(10)))
+        consume(queue, 10)
+
+
+def metrics(cluster, node):
+    with urllib.request.urlopen(f"http://127.0.0.1:{cluster.member(node).ports['link']}/metrics") as answer:
+        lines = [line.rpartition(" ") for line in answer.read().decode().splitlines() if "_history_" in line]
+    return {name: float(value) for name, _, value in lines if not name.startswith("#")}
+
+
+def test_the_history_survives_the_replacement_of_every_host(tmp_path):
+    """It is longer than the log from which a replica catches up, so each new one begins with a snapshot."""
+    with LocalCluster(tmp_path, regions="abc", port=0, encrypts=True) as cluster:
+        queue, you, since = Queue(client(cluster, "a"), name="orders"), Operator(cluster), moment()
+        identity = queue.send("order 4711")
+        consume(queue, 1)
+        until = moment()
+        fill(queue, 260)
+        for old, new in zip("abc", "def", strict=True):
+            for command in ("add", new), ("evacuate", old), ("remove", old):
+                done = run(cluster, *command)
+                assert done.returncode == 0, done.stderr
+            assert "copied the snapshot" in cluster.log_path(f"node-{new}").read_text()
+        faults.kill_everything(cluster)
+        faults.start_everything(cluster)
+        assert you.result("history", "orders")["horizon_ms"] == 0
+        assert you.steps("order 4711")[-1] == "orders: deleted by 127.0.0.1"
+        assert you.result("undo", "orders", "--since", since, "--until", until)["messages"] == 1
+        queue.sqs = client(cluster, "f")
+        assert [one["MessageId"] for one in consume(queue, 1)] == [identity]
+
+
+def test_a_busy_queue_cannot_take_the_history_of_a_quiet_one(tmp_path):
+    budget_bytes = 24 << 20
+    with LocalCluster(
+        tmp_path, regions="abc", port=0, commands=SmallNodes(f"--history-bytes={budget_bytes}")
+    ) as cluster:
+        you, sqs, since = Operator(cluster), client(cluster, "a"), moment()
+        quiet, busy = (Queue(sqs, name=name, HistorySeconds=86_400) for name in ("quiet", "busy"))
+        fill(quiet, 4)
+        busy.send("still waits", delay_seconds=900)
+        fill(busy, 130)
+        short = 'shadowq_node_history_short{{queue="{}",shard="0"}}'.format
+        for node in "node-a", "node-b", "node-c":
+            wait_for(lambda node=node: metrics(cluster, node).get(short("busy")) == 1, WAIT_S)
+            found = metrics(cluster, node)
+            assert found[short("quiet")] == 0
+            assert 0 < found["shadowq_node_history_bytes"] <= budget_bytes
+        assert "the history of busy begins at" in you.fails("undo", "busy", "--since", since)
+        assert you.result("undo", "quiet", "--since", since)["messages"] == 40
+        assert busy.get("ApproximateNumberOfMessagesDelayed") == "1"

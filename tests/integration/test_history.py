@@ -1,0 +1,231 @@
+"""Undo, trace, and the periods of histories, through the command line and boto3 on real processes."""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+
+import pytest
+
+from shadowq.v1 import FUNCTION
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from tests.histories import Operator, consume, moment
+from tests.tasks.client import Queue, bodies
+from tests.topic_clients import Clients
+from tests.waiting import wait_for
+
+pytestmark = pytest.mark.cluster
+
+SHARDED_FIFO = {
+    "fifo": True,
+    "Shards": 3,
+    "DeduplicationScope": "messageGroup",
+    "FifoThroughputLimit": "perMessageGroupId",
+}
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with LocalCluster(tmp_path_factory.mktemp("history"), regions="abc", port=0, encrypts=True) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def clients(cluster):
+    return Clients(cluster, "a")
+
+
+@pytest.fixture
+def sqs(clients):
+    return clients.sqs
+
+
+@pytest.fixture
+def you(cluster):
+    return Operator(cluster)
+
+
+def text(**values):
+    return {name: {"DataType": "String", "StringValue": value} for name, value in values.items()}
+
+
+def test_an_undo_selects_by_the_time_of_the_delete_and_returns_each_message_once(sqs, you):
+    queue = Queue(sqs)
+    ids = {body: queue.send(body) for body in ("before", "lost", "lost é", "after", "waits")}
+    held = {one["Body"]: one for one in queue.wait_for(5)}
+    queue.delete(held["before"])
+    since = moment()
+    queue.delete(held["lost"])
+    queue.delete(held["lost é"])
+    undo = "undo", queue.name, "--since", since, "--until", moment()
+    queue.delete(held["after"])
+    assert you.says(*undo, "--dry-run").startswith("2 messages would be put back")
+    assert queue.receive() == []
+    assert you.says(*undo).startswith("2 messages were put back")
+    assert "left out: 2 that were put back before" in you.says(*undo)
+    assert {one["Body"]: one["MessageId"] for one in consume(queue, 2)} == {one: ids[one] for one in ("lost", "lost é")}
+    assert you.result("undo", queue.name, "--since", since)["messages"] == 1
+    assert bodies(consume(queue, 1)) == ["after"]
+    assert you.result("undo", queue.name, "--since", since, "--again", "--body", "é")["messages"] == 1
+    assert bodies(consume(queue, 1)) == ["lost é"]
+
+
+def test_an_undo_selects_by_function_attribute_body_and_consumer(sqs, you):
+    queue, since = Queue(sqs), moment()
+    for body, attributes in ("a", {FUNCTION: "shop.charge"}), ("b", {"tenant": "acme"}), ("c", {}), ("d", {}):
+        sqs.send_message(QueueUrl=queue.url, MessageBody=body, MessageAttributes=text(**attributes))
+    consume(queue, 4)
+    undo = "undo", queue.name, "--since", since
+    assert you.result(*undo, "--consumer", "10.9.9.9")["messages"] == 0
+    for options, body in (
+        (("--function", "shop.charge"), "a"),
+        (("--attribute", "tenant=ac*"), "b"),
+        (("--body", "c"), "c"),
+        (("--consumer", "127.0.0.1"), "d"),
+    ):
+        you.says(*undo, *options)
+        assert bodies(consume(queue, 1)) == [body]
+    assert "empty" in you.fails(*undo, "--body", "")
+
+
+@pytest.mark.parametrize("attributes", [{}, {"fifo": True}, {"Shards": 3}, SHARDED_FIFO], ids=str)
+def test_a_purge_is_undone_in_order(sqs, you, attributes):
+    queue, sent = Queue(sqs, **attributes), [f"{number % 4} {number:02}" for number in range(24)]
+    for body in sent:
+        queue.send(body, body[0] * queue.name.endswith(".fifo"))
+    since = moment()
+    sqs.purge_queue(QueueUrl=queue.url)
+    assert [you.result("undo", queue.name, "--since", since)["messages"] for _ in range(2)] == [24, 0]
+    found = bodies(consume(queue, 24))
+    assert sorted(found, key=(lambda body: body[0]) if attributes.get("fifo") else None) == sorted(sent)
+
+
+def test_an_undo_keeps_due_times_and_leaves_out_what_was_cancelled(sqs, you):
+    queue, since = Queue(sqs, StatusRetentionSeconds=600), moment()
+    queue.send("tomorrow", delay_seconds=86_400, name="later")
+    queue.send("cancelled", name="never")
+    queue.cancel("never")
+    due = queue.status("later")
+    sqs.purge_queue(QueueUrl=queue.url)
+    assert you.result("undo", queue.name, "--since", since)["messages"] == 1
+    assert queue.receive() == []
+    assert queue.status("later")["state"] == due["state"] == "delayed"
+
+
+def test_a_task_starts_again_and_its_dependents_are_reported(sqs, you):
+    queue = Queue(sqs, StatusRetentionSeconds=600)
+    parent, child = queue.send("parent", name="parent"), queue.send("child", after="parent")
+    since, (held,) = moment(), queue.wait_for(1)
+    queue.delete(held)
+    until = moment()
+    assert bodies(consume(queue, 1)) == ["child"]
+    assert queue.status(parent)["state"] == "done"
+    result = you.result("undo", queue.name, "--since", since, "--until", until)
+    assert (result["messages"], result["dependent_ids"]) == (1, [child])
+    assert queue.status(parent)["state"] == queue.status("parent")["state"] == "waiting"
+    assert bodies(consume(queue, 1)) == ["parent"]
+    assert queue.status(parent)["state"] == "done"
+
+
+def test_a_trace_follows_a_message_from_its_topic_through_a_redrive(clients, sqs, you):
+    dead = Queue(sqs, name="trace-dead")
+    billing = Queue(sqs, name="billing", RedrivePolicy=dead.takes_dead_letters())
+    clients.subscribe("events", "refunds", FilterPolicy='{"kind": ["refund"]}')
+    clients.sns.subscribe(
+        TopicArn=clients.sns.create_topic(Name="events")["TopicArn"], Protocol="sqs", Endpoint=billing.get("QueueArn")
+    )
+    clients.publish("events", "order 4711 \x7f<b>", "order 4712", MessageAttributes=text(kind="paid"))
+    first, second = sorted(billing.wait_for(2), key=lambda one: json.loads(one["Body"])["Message"])
+    billing.keep(first, 0)
+    assert billing.receive() == []
+    wait_for(lambda: dead.get("ApproximateNumberOfMessages") == "1", 30)
+    since = moment()
+    sqs.start_message_move_task(SourceArn=dead.get("QueueArn"))
+    (last,) = consume(billing, 1)
+    assert you.result("undo", dead.name, "--since", since)["messages"] == 0, "a redrive is no delete"
+    expected = [
+        "topic:events: published by 127.0.0.1",
+        "topic:events: billing took it",
+        'topic:events: refunds did not get it: its filter asks for {"kind":["refund"]}',
+        "billing: arrived",
+        "billing: delivery 1 to 127.0.0.1",
+        "billing: became a dead letter for trace-dead",
+        "trace-dead: arrived as a dead letter of billing",
+        "trace-dead: moved to billing",
+        "billing: redriven",
+        "billing: delivery 1 to 127.0.0.1",
+        "billing: deleted by 127.0.0.1",
+    ]
+    for words in ["order 4711"], ["4711", "--queue", dead.name], [last["MessageId"], "--bodies"]:
+        assert [re.sub(r" as [0-9a-f-]{36}$", "", step) for step in you.steps(*words)] == expected
+    assert you.says("trace", "--attribute", "kind=paid").count("published by") == 2
+    assert "It is still in billing." in you.says("trace", second["MessageId"])
+    assert "body" not in you.result("trace", last["MessageId"])
+    assert "\x7f" not in you.says("trace", "order 4711")
+    assert "no history has such a message" in you.fails("trace", "order 4713")
+
+
+@pytest.mark.parametrize("how", ["erased", "none"])
+def test_without_history_no_interface_gives_a_body(sqs, you, how):
+    queue, copy = Queue(sqs, **({"HistorySeconds": 0} if how == "none" else {})), Queue(sqs)
+    since, secret = moment(), f"secret {how}"
+    identity = queue.send(secret)
+    consume(queue, 1)
+    if how == "erased":
+        assert secret in you.says("trace", secret)
+        you.says("history", queue.name, "--erase")
+    for words in (
+        ["log", queue.name, "--bodies"],
+        ["log", queue.name, "--bodies", "--from", 1, "--partial"],
+        ["trace", "secret", "--queue", queue.name],
+        ["trace", identity, "--bodies"],
+        ["undo", queue.name, "--since", since, "--partial"],
+        ["replay", queue.name, "--into", copy.name, "--partial"],
+    ):
+        assert secret not in you.run(*words)[1]
+    assert queue.receive() == copy.receive() == []
+    you.says("history", queue.name, "--keep", "default")
+    assert secret not in you.run("log", queue.name, "--bodies")[1]
+    since = moment()
+    queue.send("new")
+    consume(queue, 1)
+    assert you.result("undo", queue.name, "--since", since)["messages"] == 1
+
+
+def test_a_range_before_the_horizon_fails_and_names_the_time(sqs, you):
+    queue, copy, since = Queue(sqs), Queue(sqs), moment()
+    assert you.result("history", queue.name)["horizon_ms"] == 0
+    queue.send("gone")
+    consume(queue, 1)
+    queue.send("old")
+    you.says("history", queue.name, "--erase")
+    erased = moment()
+    queue.send("new")
+    consume(queue, 2)
+    begins = you.says("history", queue.name).partition("since ")[2].split()[0].rstrip(".")
+    assert since < begins < erased
+    for words in (
+        ["undo", queue.name],
+        ["replay", queue.name, "--into", copy.name],
+        ["log", queue.name],
+        ["trace", "new"],
+    ):
+        assert f"begins at {begins}" in you.fails(*words, "--since", since)
+        assert begins in you.says(*words, "--since", since, "--partial")
+    assert bodies(consume(queue, 1)) == bodies(consume(copy, 1)) == ["new"]
+    assert "1 of the deleted messages were sent before" in you.fails("undo", queue.name, "--since", erased)
+
+
+@pytest.mark.slow
+def test_a_body_stays_for_the_period_after_its_deletion(sqs, you):
+    queue = Queue(sqs, HistorySeconds=8)
+    queue.send("early")
+    consume(queue, 1)
+    queue.send("waited long")
+    time.sleep(16)
+    since = moment()
+    consume(queue, 1)
+    assert "early" not in you.run("log", queue.name, "--bodies")[1] + you.run("trace", "earl", "--queue", queue.name)[1]
+    assert you.result("undo", queue.name, "--since", since)["messages"] == 1
+    assert bodies(consume(queue, 1)) == ["waited long"]
