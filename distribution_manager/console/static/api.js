@@ -61,6 +61,25 @@ export async function getLines(path, query, options) {
   return lines.filter(Boolean).map((line) => JSON.parse(line));
 }
 
+// Gives `onLine` each line as it comes. If the manager is lost, the next one begins anew, so lines may repeat.
+export function stream(method, path, query, onLine, signal) {
+  async function read(response, onSignOfLife) {
+    let rest = "";
+    const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+    for (let part; !(part = await reader.read()).done; onSignOfLife()) {
+      const texts = (rest + part.value).split("\n");
+      rest = texts.pop();
+      for (const line of texts.filter(Boolean).map((text) => JSON.parse(text))) {
+        if (line.type === "failed") throw new Refused(line.text);
+        onLine(line);
+        if (line.type === "end") return;
+      }
+    }
+    throw new Error("the answer broke off");
+  }
+  return request(method, target(path, query), { read, signal });
+}
+
 export function randomHex(bytes) {
   return Array.from(crypto.getRandomValues(new Uint8Array(bytes)), (one) => one.toString(16).padStart(2, "0")).join("");
 }
@@ -91,15 +110,22 @@ function goToNextConsole() {
   silent.left = new AbortController();
 }
 
-async function ask({ origin, left }, method, path, { body, signal, timeoutMs = TIMEOUT_MS }) {
+async function ask({ origin, left }, method, path, { body, signal, read, timeoutMs = TIMEOUT_MS }) {
+  const silence = new AbortController();
+  let timer;
+  function onSignOfLife() {
+    clearTimeout(timer);
+    timer = setTimeout(() => silence.abort(), timeoutMs);
+  }
+  onSignOfLife();
   const common = {
     headers: { Authorization: `Bearer ${session.ticket}` },
-    signal: AbortSignal.any([left.signal, AbortSignal.timeout(timeoutMs), signal].filter(Boolean)),
+    signal: AbortSignal.any([left.signal, silence.signal, signal].filter(Boolean)),
   };
   if (body?.length > FIRST_BODY_CHARACTERS_MAX) await (await fetch(origin + target("latency"), common)).text();
   const response = await fetch(origin + path, { ...common, method, body });
+  if (response.ok) return read ? read(response, onSignOfLife) : response.text();
   const text = await response.text();
-  if (response.ok) return text;
   if (response.status === 401) leave("Your session has ended.");
   if (response.status < 500) throw new Refused(reason(response, text));
   const fromProxy = response.status > 500 && !response.headers.get("Content-Type")?.includes("json");

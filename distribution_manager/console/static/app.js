@@ -5,6 +5,7 @@
 import { answeringOrigin, session, signIn, signOut } from "./api.js";
 import { useCluster } from "./cluster.js";
 import { Drill, Drills } from "./pages/drills.js";
+import { Trace } from "./pages/history.js";
 import { Keys } from "./pages/keys.js";
 import { Moves } from "./pages/moves.js";
 import { Nodes } from "./pages/nodes.js";
@@ -15,13 +16,14 @@ import { Topic, Topics } from "./pages/topics.js";
 import { Overlays, closeDialog, useSubmit } from "./parts/dialogs.js";
 import { Badge, Field, Icon, Problem, TOPIC_PREFIX } from "./parts/elements.js";
 import {
-  ArrowLeftRight, Globe, KeyRound, Layers, LogOut, Send, Server, ShieldCheck, SunMoon, html, render, useErrorBoundary,
-  useLayoutEffect, useState,
+  ArrowLeftRight, Globe, KeyRound, Layers, LogOut, Search, Send, Server, ShieldCheck, SunMoon, html, render,
+  useErrorBoundary, useLayoutEffect, useState,
 } from "./vendor/libraries.js";
 
 const SECTIONS = [
   { path: "queues", title: "Queues", icon: Layers, all: Queues, one: Queue },
   { path: "topics", title: "Topics", icon: Send, all: Topics, one: Topic },
+  { path: "trace", title: "Trace", icon: Search, all: Trace, one: Trace },
   { path: "regions", title: "Regions", icon: Globe, all: Regions },
   { path: "moves", title: "Promotions & drains", icon: ArrowLeftRight, all: Moves },
   { path: "nodes", title: "Nodes", icon: Server, all: Nodes },

@@ -150,7 +150,7 @@ function Message({ queue, message, changed }) {
       ${attributes.length > 0 && html`<h3>Attributes</h3><${Facts} of=${Object.fromEntries(attributes)} />`}
       ${message.failures?.map(({ attempt, error, traceback }) => html`
         <h3>Attempt ${attempt} failed</h3><pre tabindex="0">${[error, traceback].join("\n\n").trim()}</pre>`)}
-      <h3>History</h3>
+      <div class="row"><h3>History</h3><a href="#/trace/${message.id}">Trace it through all queues</a></div>
       <${History} queue=${queue} message=${message} />
       <div class="row end"><${ActButtons} queue=${queue} filter=${{ id: message.id }} changed=${changed} /></div>
     <//>`;

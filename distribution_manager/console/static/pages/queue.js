@@ -9,6 +9,7 @@ import { Card, Facts, Field, Heading, Icon, Problem, Verdict, queueLink, stateBa
 import { Table } from "../parts/table.js";
 import { ArrowLeftRight, Send, html, useState } from "../vendor/libraries.js";
 import { Consumers } from "./consumers.js";
+import { History } from "./history.js";
 import { Messages, namedValue } from "./messages.js";
 import { Promote } from "./moves.js";
 import { PauseButton, PauseNote } from "./pause.js";
@@ -83,6 +84,7 @@ export function Queue({ cluster, name }) {
           lines=${["Sent", "Received", "Deleted"].map((label) => [label, (one) => one[label.toLowerCase()]])} />
       <//>
     </div>
+    <${History} queue=${name} changed=${changed} />
     <${Settings} queue=${name} settings=${settings} />
     <${Replicas} cluster=${cluster} name=${name} sharded=${sharded} key=${sharded} />`;
 }

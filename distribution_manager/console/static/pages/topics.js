@@ -11,6 +11,7 @@ import {
 } from "../parts/elements.js";
 import { PAGE_ROWS, Table } from "../parts/table.js";
 import { ArrowLeftRight, html, useRef, useState } from "../vendor/libraries.js";
+import { History } from "./history.js";
 import { Promote } from "./moves.js";
 import { Replicas } from "./queue.js";
 import { oldest, ratesOf } from "./queues.js";
@@ -92,6 +93,7 @@ export function Topic({ cluster, name: title }) {
       Primary: cluster.node(topic.primary).region,
     }} />
     <${Subscriptions} topic=${topic} subscriptions=${settings.value?.subscriptions} />
+    <${History} queue=${name} />
     <${Settings} queue=${name} settings=${settings} />
     <${Replicas} cluster=${cluster} name=${name} sharded=${false} />`;
 }
