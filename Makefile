@@ -266,6 +266,9 @@ bench-topics: $(BENCH_READY) ## a publish's latency and CPU time, against sends;
 	@$(INSTALL) ip
 	$(BENCH_BIN)/python -m benchmarks.topics $(ARGS)
 
+bench-history: $(BENCH_READY) ## searches and an undo in a history of a million messages; 10 minutes (ARGS=--help)
+	$(BENCH_BIN)/python -m benchmarks.history $(ARGS)
+
 bench-outbox: $(BENCH_READY) postgresql ## the transactional outbox beside Procrastinate; 20 minutes (ARGS=--help)
 	$(BENCH_BIN)/python -m benchmarks.outbox $(ARGS)
 

@@ -24,6 +24,7 @@ BY_OPERATOR = "an operator"
 Identity = tuple[int, int, int]
 """These are the parts of a message id (ids.py)."""
 NO_IDENTITY: Identity = (0, 0, 0)
+"""The events of purges, settings and upgrades have this one."""
 
 
 class Fate(enum.IntEnum):
@@ -99,9 +100,9 @@ class Earlier(Value, frozen=True):
     outcomes: list[tuple[int, bytes]]
 
 
-def needle_for_key(fate: Fate, key: int | None = None) -> bytes:
+def needle_for_key(fate: Fate, key: int) -> bytes:
     """Return how such an event begins among encoded outcomes. Other data may have the same bytes."""
-    return b"\x94" + encode(fate) + (b"" if key is None else encode(key))
+    return encode((fate, key, NO_IDENTITY, ""))[: -len(encode(NO_IDENTITY))]
 
 
 def contents_in(command: Command) -> Sequence[Content]:

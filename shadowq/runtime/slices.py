@@ -18,18 +18,18 @@ REST_SECONDS = 0.002
 two; Prometheus waits for ten."""
 
 
-async def in_slices[T](items: Iterable[T], rest_s: float = REST_SECONDS) -> AsyncIterator[list[T]]:
-    """Returns STEP items at a time. After every SLICE_SECONDS, the event loop does its other work for ``rest_s``."""
+async def in_slices[T](items: Iterable[T], rest_s: float | None = None) -> AsyncIterator[list[T]]:
+    """Returns STEP items at a time. After every SLICE_SECONDS, it rests, by default for REST_SECONDS."""
     until_s = time.perf_counter() + SLICE_SECONDS
     rest = iter(items)
     while some := list(islice(rest, STEP)):
         yield some
         if time.perf_counter() >= until_s:
-            await asyncio.sleep(rest_s)
+            await asyncio.sleep(REST_SECONDS if rest_s is None else rest_s)
             until_s = time.perf_counter() + SLICE_SECONDS
 
 
-async def one_by_one[T](items: list[T], rest_s: float = REST_SECONDS) -> AsyncIterator[T]:
+async def one_by_one[T](items: list[T], rest_s: float | None = None) -> AsyncIterator[T]:
     """As ``in_slices``, for work that takes longer than the iteration."""
     async for some in in_slices(items, rest_s):
         for item in some:

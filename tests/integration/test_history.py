@@ -97,6 +97,8 @@ def test_a_purge_is_undone_in_order(sqs, you, attributes):
     since = moment()
     sqs.purge_queue(QueueUrl=queue.url)
     assert [you.result("undo", queue.name, "--since", since)["messages"] for _ in range(2)] == [24, 0]
+    steps = you.steps(sent[0], "--queue", queue.name)
+    assert [step.split()[1] for step in steps] == ["sent", "purged", "put"]
     found = bodies(consume(queue, 24))
     assert sorted(found, key=(lambda body: body[0]) if attributes.get("fifo") else None) == sorted(sent)
 

@@ -30,7 +30,7 @@ from shadowq.net.peer_http import Asks
 from shadowq.protocol import versions
 from shadowq.protocol.browsing import Filter
 from shadowq.protocol.commands import Configure, ShardKey, encode
-from shadowq.protocol.history import Fate, Identity, Search, has_text, needle_for_key
+from shadowq.protocol.history import NO_IDENTITY, Fate, Identity, Search, has_text, needle_for_key
 from shadowq.protocol.ids import is_message_id, message_id, parts_of_id
 from shadowq.protocol.topics import is_topic
 from shadowq.telemetry.logs import time_text
@@ -159,10 +159,11 @@ class _Trace:
             for arrival in life.read(logged):
                 record = await self._record_before(reader, queue, logged)
                 story.moments[queue.name][-1].texts += subscription_steps(arrival, record, bodies=self.bodies)
-        purges = await reader.find([needle_for_key(Fate.PURGED)], last_ms) if life.keys else []
-        async for logged in reader.each(purges[-2:]):
-            life.read(logged)
-            last_ms = logged.entry.unix_ms
+        purges = await reader.find([encode(NO_IDENTITY)], last_ms) if life.keys else []
+        async for logged in reader.each(seq for seq in purges if seq > seqs[0]):
+            if life.keys:
+                life.read(logged)
+                last_ms = logged.entry.unix_ms
         life.end()
         return bool(life.keys) or last_ms >= reader.horizon_ms
 
@@ -170,7 +171,7 @@ class _Trace:
         """Return the topic's record as it was at this entry, or its present one if the history lacks that."""
         seqs = []
         if topic.modified_ms >= logged.entry.unix_ms - CLOCKS_APART_MS_MAX:
-            seqs = await reader.find([needle_for_key(Fate.CONFIGURED)], count_max=NAMED_MAX, up_to_seq=logged.entry.seq)
+            seqs = await reader.find([encode(NO_IDENTITY)], count_max=NAMED_MAX, up_to_seq=logged.entry.seq)
         commands = [one.command async for earlier in reader.each(seqs) for one in earlier.entry.operations]
         records = [one.queue for one in commands if isinstance(one, Configure) and one.queue.value]
         newest = max(records, key=lambda one: one.version, default=None)

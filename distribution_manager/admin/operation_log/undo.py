@@ -99,7 +99,7 @@ class _Undo:
             seqs = [extent.after_seq]
             if courses.missing_key is not None:
                 found = await reader.find([needle_for_key(Fate.ARRIVED, courses.missing_key)])
-                seqs.append(found[0] - 1 if found else extent.begins_seq)
+                seqs.append(found[-1] - 1 if found else extent.begins_seq)
             if courses.missing_ms is not None:
                 seqs.append((await reader.extent(since_ms=max(1, courses.missing_ms))).after_seq)
             plan = await self._read(shard, wanted, max(min(seqs), extent.begins_seq), end_seq)
