@@ -25,6 +25,7 @@ from tests.simulation.retry_mutations import RETRY_MUTATIONS
 from tests.simulation.shards.mutations import SHARD_MUTATIONS
 from tests.simulation.tasks.mutations import TASK_MUTATIONS
 from tests.simulation.topics.mutations import TOPIC_MUTATIONS
+from tests.simulation.undo_mutations import UNDO_MUTATIONS
 
 ROOT = Path(__file__).parents[2]
 
@@ -163,8 +164,8 @@ MUTATIONS = (
     Mutation(
         "a repeated send is refused for want of room",
         f"{MANAGER}/shard/owner.py",
-        "(sent > 0 or type(command) is Accept) and not request.repeated",
-        "sent > 0 or type(command) is Accept",
+        "(sent > 0 or type(command) in (Accept, Undo)) and not request.repeated",
+        "sent > 0 or type(command) in (Accept, Undo)",
         "room",
     ),
     Mutation(
@@ -591,6 +592,7 @@ MUTATIONS = (
     *RETRY_MUTATIONS,
     *DELEGATION_MUTATIONS,
     *PAUSE_MUTATIONS,
+    *UNDO_MUTATIONS,
     *ASYNC_MUTATIONS,
     *FLOW_MUTATIONS,
     *TOPIC_MUTATIONS,
