@@ -48,6 +48,8 @@ REST_PER_WRITE = 3.0
 """After each write of copied history, the copy pauses for this many times as long."""
 SEARCH_SECONDS_MAX, FINDS_MAX = 0.2, 20
 """A search answers after this time, or with this many entries, and its manager then asks for more."""
+COMMIT_SECONDS_MAX, COMMIT_POLL_SECONDS = 1.0, 0.02
+"""A search waits so long for the replica to learn that its last entry is committed."""
 QUEUES_IN_METRICS_MAX = 1_000
 
 log = logging.getLogger(__name__)
@@ -125,7 +127,7 @@ class HistoryKeeper(Collector):
     def collect(self) -> Iterator[Metric]:
         yield GaugeMetricFamily("shadowq_node_history_bytes", "The log entries that are kept", self._kept_bytes)
         yield GaugeMetricFamily("shadowq_node_history_budget_bytes", "What they may take now", self._budget_bytes)
-        text = "The Unix time since which this node has the history of a queue; absent while it has all of it"
+        text = "The Unix time since which this node has the history of a queue; 0 or absent while it has all of it"
         starts = GaugeMetricFamily("shadowq_node_history_start_seconds", text, labels=["queue", "shard"])
         text = "1: this node keeps less than the queue's HistorySeconds or ArchivePolicy asks for"
         shorts = GaugeMetricFamily("shadowq_node_history_short", text, labels=["queue", "shard"])
@@ -201,7 +203,12 @@ class HistoryKeeper(Collector):
 
     async def _search(self, request: web.Request) -> web.Response:
         asked = decode_msgpack(await request.read(), Search)
-        replica, until_s = self._replica(request), time.monotonic() + SEARCH_SECONDS_MAX
+        until_s = time.monotonic() + COMMIT_SECONDS_MAX
+        while (replica := self._replica(request)).durable_seq < asked.up_to_seq:
+            if time.monotonic() >= until_s:
+                raise web.HTTPServiceUnavailable(text="this replica is behind\n")
+            await asyncio.sleep(COMMIT_POLL_SECONDS)
+        until_s = time.monotonic() + SEARCH_SECONDS_MAX
         horizon_ms = self._driver.query(self._core.horizon_ms, replica) or 0
         steps, seqs, first_seq = history.search(replica, asked), list[int](), 0
         while step := self._driver.query(next, steps, None):

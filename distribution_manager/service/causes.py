@@ -17,6 +17,7 @@ import msgspec
 
 from shadowq.admin.messages import FailureRow
 from shadowq.protocol.browsing import Found
+from shadowq.protocol.commands import Content
 from shadowq.protocol.damage import is_lost
 from shadowq.protocol.message_rules import unpack_attributes
 from shadowq.protocol.tasks import FAILURE_ATTRIBUTE, NO_REPORT
@@ -98,8 +99,7 @@ def cause_of(found: Found, by: str = "") -> Cause:
             error, traceback = failure["error"], failure["traceback"]
             break
     error = shortened(error, ERROR_CHARACTERS_MAX)
-    named, value = attributes.get(FUNCTION), attributes.get(by)
-    function = named if isinstance(named, str) else _function_in(found.message.content.body)
+    function, value = function_of(found.message.content), attributes.get(by)
     pattern = pattern_of(error)
     raised_at = "" if ":" in error else traceback[-ERROR_CHARACTERS_MAX:].rpartition(", in ")[2]  # as of a bare assert
     key = msgspec.msgpack.encode((found.message.source, function, pattern, raised_at, by, value))
@@ -141,8 +141,11 @@ def _story(found: Found, told: str | bytes | None) -> Story:
     return story
 
 
-def _function_in(body: str) -> str:
-    """The name of a task of Django or Celery. Celery's own SQS transport wraps its envelope in Base64."""
+def function_of(content: Content) -> str:
+    """The name of a function, or of a task of Django or Celery, whose own SQS transport wraps envelopes in Base64."""
+    body, attributes = content.body, unpack_attributes(content.attributes)
+    if named := [value for name, _, value in attributes if name == FUNCTION and isinstance(value, str)]:
+        return named[0]
     with contextlib.suppress(*_UNREADABLE):
         if call := _DJANGO_CALL.match(body):
             return msgspec.json.decode(call[1], type=str)

@@ -23,6 +23,7 @@ from distribution_manager.core.queue_config.history_attributes import (
     ARCHIVE,
     ARCHIVE_SINCE,
     HISTORY_TAG,
+    IN_PROGRESS,
     archive_ms,
     archive_start_ms,
     replay_range_ms,
@@ -200,7 +201,7 @@ class TopicService:
     ) -> None:
         """A filter decides what the queue gets, and a fallback or a replay who reads it. Each needs a right."""
         topic, access = await self.latest(topic), self._queues.access
-        queue = subscription_in(topic.attributes, subscription_id).queue
+        queue = (known := subscription_in(topic.attributes, subscription_id)).queue
         access.check_subscriber(asker[0], topic.name, queue, await self._queues.find_queue(queue), asker[1])
         if given.get("fallback") or given.get("replay_policy"):
             conditions = {**asker[1], "sns:endpoint": access.queue_arn(queue)}
@@ -208,6 +209,8 @@ class TopicService:
         fields = {**given, **await self._fallback_consent(topic, given, asker)}
         if given.get("replay_policy"):
             await self._check_replay(topic, given["replay_policy"])
+            if known.is_live and not replay_range_ms(given["replay_policy"])[1]:  # It stays live all the time.
+                fields |= {"replay_status": IN_PROGRESS, "replay_version": topic.version}
 
         def change(attributes: Attributes) -> None:
             before = subscription_in(attributes, subscription_id)

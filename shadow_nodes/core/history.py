@@ -18,7 +18,7 @@ from shadow_nodes.core.retained_log import checked_entry
 from shadowq.protocol import versions
 from shadowq.protocol.commands import encode
 from shadowq.protocol.copies import LogEntry
-from shadowq.protocol.history import ERASED, Earlier, Search, contents_in, has_text
+from shadowq.protocol.history import ERASED, Earlier, Search, contents_in, has_text, spellings
 from shadowq.protocol.limits import KIB, MIB
 from shadowq.protocol.log_pages import LogPage
 from shadowq.protocol.node_messages import Position
@@ -47,14 +47,14 @@ def _start_seq(replica: Replica) -> int:
 
 
 def kept_since_ms(replica: Replica) -> int:
-    """The replica has all that has happened after this Unix time, or ever if it is 0. Raises DamagedError."""
+    """The replica has all that has happened from this Unix time on, or ever if it is 0. Raises DamagedError."""
     if not (seq := _start_seq(replica)):
         return 0
     if seq >= replica.durable_seq:
-        return replica.machine.eventful_unix_ms
+        return replica.machine.eventful_unix_ms + 1
     first_ms = replica.retained.entry_ms(seq + 1)
     happened = first_happened(replica.retained.chunks(seq, seq + 1), seq)
-    return min(first_ms, happened.previous_ms) if happened else first_ms
+    return min(first_ms, happened.previous_ms) + 1 if happened else first_ms
 
 
 def horizon_ms(replica: Replica, now_ms: int, default_ms: int) -> int:
@@ -92,7 +92,7 @@ def search(replica: Replica, asked: Search) -> Iterator[tuple[list[int], int]]:
     log, retained = replica.log, replica.retained
     up_to_seq = min(asked.up_to_seq or replica.durable_seq, replica.durable_seq)
     first_seq = retained.seq_before(asked.since_ms, up_to_seq) if asked.since_ms else 0
-    text = (asked.filter.body or next(iter(asked.filter.attributes), "")).encode()
+    texts = [one.encode() for one in spellings(asked.filter.body or next(iter(asked.filter.attributes), ""))]
     while replica.log is log and not replica.installing:
         if (seq := max(first_seq, _start_seq(replica), up_to_seq - SEARCHED_ENTRIES_MAX)) >= up_to_seq:
             yield [], 0
@@ -102,7 +102,8 @@ def search(replica: Replica, asked: Search) -> Iterator[tuple[list[int], int]]:
             found = _with_needles(retained.chunks(seq, up_to_seq), asked.needles, seq, up_to_seq)
         while not asked.needles and replica.log is log and (entries := _step(replica, seq, up_to_seq)):
             seq = entries[-1].seq
-            found += [one.seq for one in entries if text in one.data and _brings(one.data, asked)]
+            candidates = {one.seq: one.data for text in texts for one in entries if text in one.data}
+            found += sorted(seq for seq, data in candidates.items() if _brings(data, asked))
             yield [], up_to_seq
         up_to_seq = after_seq
         yield found[::-1], up_to_seq

@@ -27,7 +27,7 @@ COPY_BYTES_MAX = 256 * KIB
 LOG_PIECES = 256
 """A log of --log-retained-bytes is trimmed in about so many pieces, however often the shard has a checkpoint."""
 LONG_LOG_PIECES = 64
-"""The same for a longer one."""
+"""A longer log has fewer and larger pieces, so that they take little memory."""
 SHORT_LOG_BYTES_MAX = 64 * KIB
 """Log bytes that a shard may keep after a checkpoint while the disk is nearly full. A node may have many shards."""
 
@@ -80,6 +80,7 @@ class RetainedLog:
             size_bytes += first_bytes
         self._pieces.appendleft((end, size_bytes))
         self._log.prepend(earlier.start, earlier.entries)
+        self.may_lack &= earlier.start != LOG_START
 
     @property
     def has_room(self) -> bool:

@@ -48,7 +48,7 @@ def _copy_shard(source: Store, copy: Store, record: ReplicaRecord) -> None:
     for entries in _log(source, record):
         copy.write([ShardWrite(shard, entries=entries)])
     copy.write([ShardWrite(shard, commit_seq=record.commit_seq)])
-    for chunk in _outcomes(source, record):
+    for chunk in outcome_chunks(source, record):
         copy.write([ShardWrite(shard, checkpoint=Checkpoint(record.checkpoint, RowChanges(), [chunk]))])
     copy.write([ShardWrite(shard, checkpoint=Checkpoint(record.checkpoint, RowChanges()))])
 
@@ -60,7 +60,7 @@ def _log(store: Store, record: ReplicaRecord) -> Iterator[list[LogEntry]]:
         after_seq = entries[-1].seq
 
 
-def _outcomes(store: Store, record: ReplicaRecord) -> Iterator[tuple[int, bytes]]:
+def outcome_chunks(store: Store, record: ReplicaRecord) -> Iterator[tuple[int, bytes]]:
     """A chunk is stored under the seq of its last entry."""
     seq = record.log_start.seq
     while chunks := store.read_outcomes(record.shard, seq, seq + 1):
@@ -74,5 +74,5 @@ def _everything(store: Store) -> Iterator[object]:
     for record in sorted(store.read_records(), key=lambda record: record.shard):
         yield record, store.log_epochs(record.shard)
         yield from chain.from_iterable(_log(store, record))
-        yield from _outcomes(store, record)
+        yield from outcome_chunks(store, record)
         yield from store.read_rows(record.shard)

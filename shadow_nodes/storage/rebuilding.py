@@ -12,16 +12,16 @@ import secrets
 import shutil
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from msgspec.structs import replace
 
 from shadow_nodes.core.integrity.mending import STEP_BYTES, STEP_ROWS_MAX
 from shadow_nodes.core.machine.checkpoints.rows import Kind
-from shadow_nodes.core.store_interface import DAMAGED, Row, StoreIdentity
-from shadow_nodes.storage.copying import copy_store
+from shadow_nodes.core.store_interface import DAMAGED, NOT_INTACT, ReplicaRecord, Row, Store, StoreIdentity
+from shadow_nodes.storage.copying import copy_store, outcome_chunks
 from shadow_nodes.storage.data_directory import DirectoryLock
 from shadow_nodes.storage.database.tables import DAMAGE_KIND, is_full
 from shadow_nodes.storage.log_store import LogStore
@@ -87,6 +87,21 @@ class _Readable:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._store, name)
+
+    def read_records(self) -> list[ReplicaRecord]:
+        """A log without its outcomes would be a wrong history. So it goes, unless its messages may be needed."""
+        return [
+            replace(one, log_start=one.checkpoint) if self._has_lost_only_outcomes(one) else one
+            for one in self._store.read_records()
+        ]
+
+    def _has_lost_only_outcomes(self, record: ReplicaRecord) -> bool:
+        with suppress(DamagedError):
+            deque(outcome_chunks(cast("Store", self._store), record), maxlen=0)
+            return False
+        with suppress(DamagedError):
+            return all(value not in NOT_INTACT for _, _, value in self._store.read_rows(record.shard))
+        return False
 
     def read_outcomes(self, shard: ShardKey, after_seq: int, up_to_seq: int) -> list[bytes]:
         try:

@@ -2,6 +2,9 @@
 
 from typing import Required, TypedDict
 
+ACCEPT_GAPS = ". To accept an incomplete result, add --partial"
+"""The text of an error ends like this if the history lacks something."""
+
 LogRange = TypedDict(
     "LogRange", {"shard": str, "from": str, "to": str, "since_ms": str, "until_ms": str, "partial": str}, total=False
 )
@@ -26,6 +29,7 @@ class LogQuery(LogOptions):
 
 
 class Selection(TypedDict, total=False):
+    function: str
     group: str
     body: str
     attributes: str
@@ -62,8 +66,8 @@ class UndoQuery(UndoOptions):
     """``since_ms``, ``until_ms``: when the messages were deleted, in Unix time. ``rate``: messages per second.
 
     ``consumer``: an access key, an address or a worker's name. The other filters are those of ``/admin/messages``.
-    ``dry_run=1``: only count. ``again=1``: also messages that an undo has brought back before. ``partial=1``: accept
-    that the history lacks some. The same request again resumes it.
+    ``function``: its name. ``dry_run``, with any value: only count. ``again=1``: also messages that an undo has brought
+    back before. ``partial=1``: accept that the history lacks some. The same request again resumes it.
     """
 
     queue: str
@@ -74,7 +78,7 @@ class TraceQuery(TypedDict, total=False):
     """``text``: a message's id, or text of its body or an attribute. ``attributes``: as for ``/admin/messages``.
 
     All but an id need ``bodies=1``. ``queue``: where to begin the search; by default, everywhere. ``limit``: how many
-    messages are traced. ``partial=1``: accept a ``since_ms`` before the start of a history.
+    messages are traced. ``partial=1``: accept a ``since_ms`` before the start of a history, and unreadable queues.
     """
 
     text: str

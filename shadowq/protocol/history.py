@@ -8,7 +8,9 @@ Invariant: no event has any part of a message, since outcomes are stored without
 from __future__ import annotations
 
 import enum
+import json
 from collections.abc import Sequence
+from functools import lru_cache
 
 from shadowq.protocol.attribute_filters import has_attributes
 from shadowq.protocol.browsing import Filter, Number
@@ -20,6 +22,7 @@ from shadowq.protocol.value import Value
 UNDONE, ERASED = "history/undone", "history/erased"
 """Among the sources of its Accepts, a shard keeps the seqs of its last Undo and its last erasure under these names."""
 BY_OPERATOR = "an operator"
+SEARCHES_CACHED_MAX = 16
 
 Identity = tuple[int, int, int]
 """These are the parts of a message id (ids.py)."""
@@ -111,10 +114,16 @@ def contents_in(command: Command) -> Sequence[Content]:
     return [one.content for one in command.messages] if isinstance(command, Accept) else ()
 
 
+@lru_cache(maxsize=SEARCHES_CACHED_MAX)
+def spellings(text: str) -> frozenset[str]:
+    """A body that is JSON may have the text with escapes."""
+    return frozenset((text, json.dumps(text)[1:-1], json.dumps(text, ensure_ascii=False)[1:-1]))
+
+
 def is_wanted(content: Content, wanted: Filter) -> bool:
     """Only the filter's group, body and attributes count here."""
-    in_group = wanted.group_id in ("", content.group_id)
-    return in_group and wanted.body in content.body and has_attributes(content, wanted.attributes)
+    has_body = any(text in content.body for text in spellings(wanted.body))
+    return wanted.group_id in ("", content.group_id) and has_body and has_attributes(content, wanted.attributes)
 
 
 def has_text(content: Content, wanted: Filter) -> bool:

@@ -119,3 +119,13 @@ def test_a_topic_with_an_archive_cannot_be_deleted(topics):
     topics.sns.set_topic_attributes(TopicArn=arn, AttributeName="ArchivePolicy", AttributeValue="{}")
     assert "BeginningArchiveTime" not in topics.attributes(arn)
     topics.sns.delete_topic(TopicArn=arn)
+
+
+def test_a_live_subscription_misses_nothing_if_its_replay_is_stopped(topics):
+    arn, url = topics.topic(ArchivePolicy=ARCHIVE), topics.bench.queue()
+    made = topics.subscribe(arn, url, **RAW)
+    set_policy(topics, made, policy(moment()))
+    publish(topics, arn, "meanwhile")
+    set_policy(topics, made, "{}")
+    assert topics.bodies(url, 1) == ["meanwhile"]
+    assert is_empty(topics, url)

@@ -60,7 +60,7 @@ def test_exactly_the_lost_orders_are_handled_once(you, cluster):
             you.see(r"Putting back… [1-9]")
             assert faults.owner_of(cluster, "orders") == f"manager-{HOME}"
             cluster.kill(f"node-{HOME}", f"manager-{HOME}")
-            you.see(r"Put back: \d+ messages.*Put back before")
+            you.see(f"Put back: {len(shop.lost)} messages")
             you.examine("undo-done")
         finally:
             shop.ended.set()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 import sys
 import threading
@@ -22,6 +23,7 @@ from tests import faults
 from tests.histories import Operator, consume, moment
 from tests.supervisor import run
 from tests.tasks.client import Queue, entry
+from tests.topic_clients import Clients
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(400)]
@@ -166,3 +168,53 @@ def test_a_busy_queue_cannot_take_the_history_of_a_quiet_one(tmp_path):
         assert "the history of busy begins at" in you.fails("undo", "busy", "--since", since)
         assert you.result("undo", "quiet", "--since", since)["messages"] == 40
         assert busy.get("ApproximateNumberOfMessagesDelayed") == "1"
+
+
+def test_a_lone_replica_that_missed_an_erasure_gives_no_body(tmp_path):
+    with LocalCluster(tmp_path, regions="abc", port=0) as cluster:
+        you, queue = Operator(cluster), Queue(client(cluster, "a"), name="orders")
+        other = Queue(queue.sqs, name="elsewhere", ShadowFactor=0, AllowedRegions="c")
+        queue.send("secret")
+        other.send("found")
+        consume(queue, 1)
+        time.sleep(1)
+        cluster.kill("node-c")
+        you.says("history", "orders", "--erase")
+        cluster.kill("node-a", "node-b")
+        cluster.launch("node-c")
+        wait_for(lambda: "most replicas do not answer" in you.run("log", "orders")[1], WAIT_S)
+        for words in ["log", "orders", "--bodies"], ["trace", "secre"], ["history", "orders"]:
+            printed = you.fails(*words)
+            assert "most of its replicas do not answer" in printed
+            assert "secret" not in printed
+        assert "sent by" in you.fails("trace", "found")
+        assert "these cannot be read now: orders" in you.says("trace", "found", "--partial")
+        assert "quorum" in you.fails("replay", "orders", "--into", "elsewhere")
+
+
+def test_a_subscribers_replay_outlasts_the_owner_of_its_topic(tmp_path):
+    with LocalCluster(tmp_path, regions="abc", port=0, distances=Distances(40)) as cluster:
+        near, far, total = Clients(cluster, "a"), Clients(cluster, "c"), 3_000
+        topic = near.sns.create_topic(Name="events", Attributes={"ArchivePolicy": '{"MessageRetentionPeriod":"1"}'})[
+            "TopicArn"
+        ]
+        queue, start = Queue(client(cluster, "c"), name="late"), moment()
+
+        def publish(first):
+            entries = [{"Id": str(one), "Message": f"{one} ".ljust(10_000)} for one in range(first, first + 10)]
+            assert not near.sns.publish_batch(TopicArn=topic, PublishBatchRequestEntries=entries)["Failed"]
+
+        with ThreadPoolExecutor(8) as pool:
+            list(pool.map(publish, range(0, total, 10)))
+        assert faults.owner_of(cluster, "topic:events") == "manager-a"
+        policy = json.dumps({"PointType": "Timestamp", "StartingPoint": start})
+        far.sns.subscribe(
+            TopicArn=topic, Protocol="sqs", Endpoint=queue.get("QueueArn"), Attributes={"ReplayPolicy": policy}
+        )
+        wait_for(lambda: queue.get("ApproximateNumberOfMessages") != "0", WAIT_S)
+        cluster.kill("node-a", "manager-a")
+        assert int(queue.get("ApproximateNumberOfMessages")) < total, "the replay must still be under way"
+        far.publish("events", "live")
+        wait_for(lambda: far.subscriptions("events")["late"]["ReplayStatus"] == "Completed", WAIT_S)
+        wait_for(lambda: not far.waiting("events"), WAIT_S)
+        assert int(queue.get("ApproximateNumberOfMessages")) == total + 1

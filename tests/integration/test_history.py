@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import re
+import subprocess
+import sys
 import time
 
 import pytest
@@ -17,6 +19,7 @@ from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 
+CELERY_TASK = json.dumps({"headers": {"task": "shop.mail"}, "properties": {}})
 SHARDED_FIFO = {
     "fifo": True,
     "Shards": 3,
@@ -73,20 +76,29 @@ def test_an_undo_selects_by_the_time_of_the_delete_and_returns_each_message_once
 
 def test_an_undo_selects_by_function_attribute_body_and_consumer(sqs, you):
     queue, since = Queue(sqs), moment()
-    for body, attributes in ("a", {FUNCTION: "shop.charge"}), ("b", {"tenant": "acme"}), ("c", {}), ("d", {}):
+    for body, attributes in (
+        ("a", {FUNCTION: "shop.charge"}),
+        ("b", {"tenant": "acme"}),
+        (json.dumps("Jürgen"), {}),
+        (CELERY_TASK, {}),
+        ("d", {}),
+    ):
         sqs.send_message(QueueUrl=queue.url, MessageBody=body, MessageAttributes=text(**attributes))
-    consume(queue, 4)
+    consume(queue, 5)
     undo = "undo", queue.name, "--since", since
     assert you.result(*undo, "--consumer", "10.9.9.9")["messages"] == 0
     for options, body in (
         (("--function", "shop.charge"), "a"),
         (("--attribute", "tenant=ac*"), "b"),
-        (("--body", "c"), "c"),
+        (("--body", "Jürgen"), json.dumps("Jürgen")),
+        (("--function", "shop.mail"), CELERY_TASK),
         (("--consumer", "127.0.0.1"), "d"),
     ):
         you.says(*undo, *options)
         assert bodies(consume(queue, 1)) == [body]
     assert "empty" in you.fails(*undo, "--body", "")
+    assert "empty" in you.fails("replay", queue.name, "--into", Queue(sqs).name, "--body", "")
+    assert you.steps("Jürgen", "--queue", queue.name)
 
 
 @pytest.mark.parametrize("attributes", [{}, {"fifo": True}, {"Shards": 3}, SHARDED_FIFO], ids=str)
@@ -100,6 +112,7 @@ def test_a_purge_is_undone_in_order(sqs, you, attributes):
     steps = you.steps(sent[0], "--queue", queue.name)
     assert [step.split()[1] for step in steps] == ["sent", "purged", "put"]
     found = bodies(consume(queue, 24))
+    assert you.result("trace", sent[0], "--queue", queue.name)["waits_in"] == []
     assert sorted(found, key=(lambda body: body[0]) if attributes.get("fifo") else None) == sorted(sent)
 
 
@@ -155,7 +168,7 @@ def test_a_trace_follows_a_message_from_its_topic_through_a_redrive(clients, sqs
         "billing: became a dead letter for trace-dead",
         "trace-dead: arrived as a dead letter of billing",
         "trace-dead: moved to billing",
-        "billing: redriven",
+        "billing: moved here",
         "billing: delivery 1 to 127.0.0.1",
         "billing: deleted by 127.0.0.1",
     ]
@@ -192,7 +205,7 @@ def test_without_history_no_interface_gives_a_body(sqs, you, how):
     since = moment()
     queue.send("new")
     consume(queue, 1)
-    assert you.result("undo", queue.name, "--since", since)["messages"] == 1
+    assert you.result("undo", queue.name, "--since", since, "--consumer", "127.0.0.1")["messages"] == 1
 
 
 def test_a_range_before_the_horizon_fails_and_names_the_time(sqs, you):
@@ -209,14 +222,14 @@ def test_a_range_before_the_horizon_fails_and_names_the_time(sqs, you):
     assert since < begins < erased
     for words in (
         ["undo", queue.name],
-        ["replay", queue.name, "--into", copy.name],
+        ["replay", queue.name, "--into", copy.name, "--waiting"],
         ["log", queue.name],
-        ["trace", "new"],
+        ["trace", "new", "--queue", queue.name],
     ):
         assert f"begins at {begins}" in you.fails(*words, "--since", since)
         assert begins in you.says(*words, "--since", since, "--partial")
     assert bodies(consume(queue, 1)) == bodies(consume(copy, 1)) == ["new"]
-    assert "1 of the deleted messages were sent before" in you.fails("undo", queue.name, "--since", erased)
+    assert "lacks the sends of deleted messages (1)" in you.fails("undo", queue.name, "--since", erased)
 
 
 @pytest.mark.slow
@@ -231,3 +244,50 @@ def test_a_body_stays_for_the_period_after_its_deletion(sqs, you):
     assert "early" not in you.run("log", queue.name, "--bodies")[1] + you.run("trace", "earl", "--queue", queue.name)[1]
     assert you.result("undo", queue.name, "--since", since)["messages"] == 1
     assert bodies(consume(queue, 1)) == ["waited long"]
+
+
+def test_a_replay_judges_a_message_by_its_last_life(sqs, you):
+    queue, copy, since = Queue(sqs, StatusRetentionSeconds=600), Queue(sqs), moment()
+    for name in "handled", "cancelled", "waits":
+        queue.send(name, name=name, delay_seconds=0 if name == "handled" else 900)
+    sqs.purge_queue(QueueUrl=queue.url)
+    you.says("undo", queue.name, "--since", since)
+    queue.cancel("cancelled")
+    consume(queue, 1)
+    result = you.result("replay", queue.name, "--into", copy.name)
+    assert [result[name] for name in ("messages", "cancelled", "waiting", "left_out")] == [1, 1, 1, 0]
+    assert bodies(consume(copy, 1)) == ["handled"]
+
+
+def test_a_trace_says_where_it_cannot_follow(clients, sqs, you):
+    arn, since = Queue(sqs, name="forgetful", HistorySeconds=0).get("QueueArn"), moment()
+    clients.sns.subscribe(TopicArn=clients.sns.create_topic(Name="news")["TopicArn"], Protocol="sqs", Endpoint=arn)
+    clients.publish("news", "headline")
+    printed = wait_for(lambda: "published" in (text := you.run("trace", "headline", "--since", since)[1]) and text, 30)
+    assert "This is incomplete: it has not reached forgetful yet, or the history of that queue lacks it" in printed
+    assert "these keep no history: forgetful" in you.says("trace", "headline", "--since", since)
+
+
+@pytest.mark.slow
+def test_celery_runs_an_undone_task_although_its_result_is_stored(cluster, you, tmp_path):
+    celery = pytest.importorskip("celery")
+    url = cluster.endpoints["a"].replace("http", "shadowq") + "/shop"
+    (tmp_path / "shop.py").write_text(
+        "import celery\n"
+        f"app = celery.Celery(broker={url!r}, backend={url!r})\n"
+        "@app.task(name='pay')\n"
+        "def pay():\n"
+        "    with open('ledger', 'a') as ledger:\n"
+        "        ledger.write('x')\n"
+    )
+    command, since = [sys.executable, "-m", "celery", "--app", "shop", "worker", "--pool", "solo"], moment()
+    with (
+        subprocess.Popen(command, cwd=tmp_path) as worker,
+        celery.Celery(broker=url, backend=url, set_as_current=False) as app,
+    ):
+        try:
+            app.send_task("pay").get(60)
+            wait_for(lambda: you.result("undo", "shop-celery", "--since", since, "--function", "pay")["messages"], 30)
+            wait_for(lambda: (tmp_path / "ledger").read_text() == "xx", 30)
+        finally:
+            worker.terminate()

@@ -17,8 +17,8 @@ UNDO_MUTATIONS = (
     Mutation(
         "undo: a refused one counts as done",
         f"{_HISTORY}/selection.py",
-        "logged.outcomes.get(index), commands.Reached",
-        "logged.outcomes.get(index), object",
+        " and isinstance(outcome, commands.Reached):",
+        ":",
         "undo",
     ),
     Mutation(

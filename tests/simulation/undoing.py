@@ -29,7 +29,6 @@ from distribution_manager.service.errors import QueueUnavailableError
 from shadow_nodes.core import history
 from shadow_nodes.core.machine import Machine
 from shadowq.protocol.answers import decode_msgpack
-from shadowq.protocol.browsing import Filter
 from shadowq.protocol.commands import Accept, Purge, Refused, Send, encode
 from shadowq.protocol.errors import CorruptError, DamagedError, RejectedError
 from shadowq.protocol.history import Search, Searched
@@ -241,7 +240,7 @@ class UndoingWorld(World):
 
     async def _replay(self, target, queue, call):
         last_seq, sending = self._last_seqs[queue.name], batches.Batches(partial(call.accept, target, "replay/1"))
-        replay = _Replay(call, queue, call, sending, Filter(), takes_waiting=True)
+        replay = _Replay(call, queue, call, sending, Wanted(), takes_waiting=True)
         await replay.run(call.reader(queue), Range(1, last_seq, math.inf, 1, last_seq, 0))
 
     def _why_not(self):

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from distribution_manager.access.principals import INTERNAL
 from distribution_manager.admin.handlers import Handlers
-from distribution_manager.admin.operation_log.log_api import LOG_ERRORS
+from distribution_manager.admin.operation_log.log_api import LOG_ERRORS, author, require_version
 from distribution_manager.admin.operation_log.log_reader import horizon_ms
-from distribution_manager.admin.route_dispatch import Call, RefusalError, handles
+from distribution_manager.admin.route_dispatch import Call, handles
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.queue_config.history_attributes import HISTORY, history_ms
 from distribution_manager.service.errors import InvalidAttributeError
@@ -14,7 +13,6 @@ from distribution_manager.service.shard_calls import together
 from shadowq.admin import routes
 from shadowq.admin.log import QueueHistory, SetHistoryQuery
 from shadowq.admin.queues import QueueQuery
-from shadowq.protocol import versions
 from shadowq.protocol.commands import EraseHistory
 
 
@@ -26,15 +24,14 @@ class HistoryApi(Handlers):
     @handles(routes.SET_HISTORY, {**LOG_ERRORS, InvalidAttributeError: (400, "{}")})
     async def _set(self, call: Call[SetHistoryQuery]) -> QueueHistory:
         queue = self._known_queue(call.query["queue"])
-        await self._queues.change_queue(queue, INTERNAL, {HISTORY: call.query["seconds"]})
+        await self._queues.change_queue(queue, author(), {HISTORY: call.query["seconds"]})
         return await self._history(await self._queues.read_again(queue))
 
     @handles(routes.ERASE_HISTORY, LOG_ERRORS)
     async def _erase(self, call: Call[QueueQuery]) -> QueueHistory:
         queue = self._known_queue(call.query["queue"])
-        if not self._queues.supports(versions.HISTORY):
-            raise RefusalError(409, "that needs a cluster at version 6: run shadowq upgrade --finish")
-        await together(self._queues.execute(queue, shard, EraseHistory(), INTERNAL) for shard in queue.shard_keys)
+        require_version(self._queues)
+        await together(self._queues.execute(queue, shard, EraseHistory(), author()) for shard in queue.shard_keys)
         return await self._history(queue)
 
     async def _history(self, queue: QueueMetadata) -> QueueHistory:

@@ -5,6 +5,7 @@ Empty lines show that the connection is alive. shadowq/admin/log.py describes th
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import math
 import time
@@ -14,20 +15,23 @@ from typing import Any, cast
 import msgspec
 from aiohttp import web
 
+from distribution_manager.access.principals import Principal
 from distribution_manager.admin.handlers import Handlers
 from distribution_manager.admin.operation_log.log_reader import IncompleteError, LogError, LogReader, MistakeError
 from distribution_manager.admin.operation_log.log_records import MessageHistory, records
-from distribution_manager.admin.route_dispatch import Call, Errors, handles
+from distribution_manager.admin.operator_auth import CALLER
+from distribution_manager.admin.route_dispatch import Call, Errors, RefusalError, handles
 from distribution_manager.core.etcd.records import QueueMetadata
+from distribution_manager.service.queue_service import QueueService
 from distribution_manager.service.shard_calls import named_shard
 from shadowq.admin import routes
-from shadowq.admin.log import Line, LogLine, LogQuery, LogRange
+from shadowq.admin.log import ACCEPT_GAPS, Line, LogLine, LogQuery, LogRange
+from shadowq.protocol import versions
 from shadowq.protocol.browsing import Filter
 from shadowq.protocol.errors import RejectedError
 
-ACCEPT_GAPS = ". Begin later, or accept an incomplete result with --partial"
 LOG_ERRORS: Errors = {MistakeError: (400, "{}"), IncompleteError: (409, "{}" + ACCEPT_GAPS), LogError: (503, "{}")}
-REPORT_SECONDS = 0.25
+REPORT_SECONDS, SILENT_SECONDS_MAX = 0.25, 5.0
 DIGITS_MAX = 18
 """The most digits of a seq or a time: nodes accept 63 bits."""
 _decode_attributes = msgspec.json.Decoder(dict[str, list[str]]).decode
@@ -45,6 +49,7 @@ class Range(msgspec.Struct, frozen=True):
     end_seq: int
     gap_until_ms: int
     """The horizon if the range would begin before it, and otherwise 0."""
+    since_ms: int = 0
 
 
 def numbers_in(query: Mapping[str, object], *names: str) -> list[int]:
@@ -57,7 +62,9 @@ def numbers_in(query: Mapping[str, object], *names: str) -> list[int]:
 
 
 def filter_in(query: Mapping[str, object]) -> Filter:
-    """Raises MistakeError."""
+    """Raises MistakeError, also for an empty value: a shell variable that is not set must not match everything."""
+    if empty := [name for name in ("body", "group", "function") if query.get(name) == ""]:
+        raise MistakeError(f"{empty[0]}: this is empty")
     try:
         attributes = _decode_attributes(str(query.get("attributes", "{}")))
     except msgspec.MsgspecError:
@@ -84,7 +91,18 @@ async def locate(reader: LogReader, queue: str, query: LogRange) -> Range:
         begins=begins_seq + 1,
         end_seq=extent.end_seq,
         gap_until_ms=horizon_ms * has_gap,
+        since_ms=since_ms,
     )
+
+
+def require_version(queues: QueueService) -> None:
+    if not queues.supports(versions.HISTORY):
+        raise RefusalError(409, "that needs a cluster at version 6: run shadowq upgrade --finish")
+
+
+def author() -> Principal:
+    """The operation log shows the operator in place of an access key."""
+    return Principal("", str(CALLER.get()))
 
 
 class Lines[L: Line]:
@@ -104,6 +122,13 @@ class Lines[L: Line]:
         if time.monotonic() - self._written_s >= REPORT_SECONDS:
             await self.write(line())
 
+    async def keep_alive(self) -> None:
+        """Clients give a silent manager up."""
+        with contextlib.suppress(ConnectionResetError):
+            while True:
+                await asyncio.sleep(SILENT_SECONDS_MAX)
+                await self.now_and_then(lambda: None)
+
 
 @contextlib.asynccontextmanager
 async def lines(request: web.Request) -> AsyncIterator[Lines[Any]]:
@@ -111,11 +136,14 @@ async def lines(request: web.Request) -> AsyncIterator[Lines[Any]]:
     out = Lines[Any]()
     await out.response.prepare(request)
     with contextlib.suppress(ConnectionResetError):
+        keeping_alive = asyncio.create_task(out.keep_alive())
         try:
             yield out
         except RejectedError as error:
             failed = {"type": "failed", "text": str(error) + ACCEPT_GAPS * isinstance(error, IncompleteError)}
             await out.write(failed | {"next": out.next_seq()} if out.next_seq else failed)
+        finally:
+            keeping_alive.cancel()
         await out.response.write_eof()
 
 
@@ -123,7 +151,8 @@ class LogApi(Handlers):
     @handles(routes.LOG, LOG_ERRORS)
     async def handle(self, call: Call[LogQuery]) -> web.StreamResponse:
         queue = self._known_queue(call.query["queue"])
-        reader = LogReader(self._core, self._peers, named_shard(queue, call.query.get("shard", "")))
+        shard = named_shard(queue, call.query.get("shard", ""))
+        reader = LogReader(self._core, self._peers, shard, needs_majority=call.query.get("bodies") == "1")
         wanted = await locate(reader, queue.name, call.query)
         async with lines(call.request) as out:
             await self._stream(call.query, queue, reader, wanted, out)
@@ -141,6 +170,8 @@ class LogApi(Handlers):
             "from": wanted.first,
         }
         await out.write({**head, "shards": queue.shards} if queue.shards > 1 else head)
+        if not reader.has_majority:
+            await out.write({"type": "notice", "text": "most replicas do not answer: the last entries may be missing"})
         if wanted.gap_until_ms:
             await out.write({"type": "notice", "text": str(IncompleteError.before(queue.name, wanted.gap_until_ms))})
         seq, asked_last = wanted.first - 1, int(query.get("to") or 0)

@@ -3,6 +3,7 @@
 Model: nodes send pages of the committed log over HTTP. Each page comes from the nearest node that has it. A node may
 still keep entries that others have dropped. A node that does not answer is skipped.
 Invariant: entries come in order, each once. If no node keeps an entry any more, the reader raises an error.
+Only a majority of the replicas can tell what may be read, since a single one may have missed an erasure.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 from http import HTTPStatus
 
 import msgspec
+from msgspec.structs import replace
 
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.manager import ManagerCore
@@ -21,11 +23,12 @@ from distribution_manager.service.errors import QueueUnavailableError
 from shadowq.net.peer_http import Asks
 from shadowq.protocol.answers import decode_msgpack
 from shadowq.protocol.browsing import Filter
-from shadowq.protocol.commands import Caller, Entry, Operation, ShardKey, decode_entry, encode
+from shadowq.protocol.commands import Caller, Delete, Entry, Items, Operation, ShardKey, decode_entry, encode
 from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.history import OF_ENTRY, Event, Happened, Search, Searched
 from shadowq.protocol.limits import CALLERS_REPEATED_ENTRIES
 from shadowq.protocol.log_pages import LogPage, OperationOutcome, decode_page
+from shadowq.protocol.node_messages import LOG_START
 from shadowq.runtime.slices import one_by_one
 from shadowq.telemetry.logs import time_text
 
@@ -37,6 +40,8 @@ POLL_SECONDS = 0.25
 """How often replicas are asked for new entries."""
 MISSING_SECONDS_MAX = 10.0
 """How long the reader waits for entries that a replica had, if no node sends them now."""
+CLOCKS_APART_MS_MAX = 60_000
+"""What follows an entry in another shard's log may be dated so much earlier."""
 
 
 class LogError(QueueUnavailableError):
@@ -76,6 +81,16 @@ class LoggedEntry(msgspec.Struct, frozen=True):
         caller = self.callers.get(operation.caller)
         return f"{caller.key}@{caller.client}".strip("@") if caller else ""
 
+    def deletes(self) -> dict[int, Operation]:
+        """Return, by key, the first operation whose delete of it was not refused."""
+        found: dict[int, Operation] = {}
+        for index, operation in enumerate(self.entry.operations):
+            if isinstance(operation.command, Delete) and isinstance(outcome := self.outcomes.get(index), Items | None):
+                for place, (key, _) in enumerate(operation.command.handles):
+                    if outcome is None or outcome.outcomes[place] is None:
+                        found.setdefault(key, operation)
+        return found
+
 
 class Extent(msgspec.Struct, frozen=True):
     """The entries that can be read now: those after ``begins_seq``, up to ``end_seq``.
@@ -90,14 +105,14 @@ class Extent(msgspec.Struct, frozen=True):
 
 
 class LogReader:
-    """Reads the log of one shard."""
+    """Reads the log of one shard. It reaches ``acknowledged_seq`` at least, which the replicas may not know yet."""
 
-    def __init__(self, core: ManagerCore, peers: Asks, shard: ShardKey) -> None:
-        self._core = core
-        self._peers = peers
-        self._shard = shard
+    def __init__(self, core: ManagerCore, peers: Asks, shard: ShardKey, *, needs_majority: bool = True) -> None:
+        self._core, self._peers, self._shard, self._needs_majority = core, peers, shard, needs_majority
         self._preferred = ""
         self._known: Extent | None = None
+        self.acknowledged_seq = 0
+        self.has_majority = True
 
     @property
     def horizon_ms(self) -> int:
@@ -107,20 +122,26 @@ class LogReader:
     async def extent(self, after_seq: int = 0, since_ms: int = 0) -> Extent:
         """The entries that at least one replica has. Empty if the queue has no entry yet.
 
-        Raises LogError if no replica answers.
+        Raises LogError if too few replicas answer.
         """
         nodes = self._nodes()
         answers = await asyncio.gather(*(self._answer(node, after_seq, since_ms) for node in nodes))
-        if answers and all(answer is not None and answer[0] == HTTPStatus.NOT_FOUND for answer in answers):
-            return Extent(0, 0, 0)
         by_node = {node: page for node, answer in zip(nodes, answers, strict=True) if (page := _page(answer))}
-        pages = list(by_node.values())
-        if not pages:
+        absent = sum(answer is not None and answer[0] == HTTPStatus.NOT_FOUND for answer in answers)
+        self.has_majority = 2 * (len(by_node) + absent) > len(nodes)
+        if not (by_node or (nodes and absent == len(nodes))):
             raise LogError("no node sends its log: see shadowq status")
-        newest = max(pages, key=lambda page: page.committed_seq)  # A replica that lags may not know of an erasure.
-        widest = min((one for one in pages if one.erased_seq == newest.erased_seq), key=lambda page: page.begins.seq)
-        self._known = Extent(widest.begins.seq, newest.committed_seq, widest.after_seq, widest.horizon_ms)
-        self._preferred = next(node for node, page in by_node.items() if page is widest)
+        if self._needs_majority and not self.has_majority:
+            raise LogError("most of its replicas do not answer, and the others may be outdated: see shadowq status")
+        pages = list(by_node.values()) or [LogPage(LOG_START, 0, 0, [], [])]
+        newest = max(pages, key=lambda page: page.committed_seq)
+        pages = [one for one in pages if one.erased_seq == newest.erased_seq]
+        widest = min(pages, key=lambda page: page.begins.seq)
+        # A replica that lags looks for a time only up to its own end.
+        found_seq = max(one.after_seq for one in pages if one is widest or one.after_seq > one.begins.seq)
+        end_seq = max(newest.committed_seq, self.acknowledged_seq)
+        self._known = Extent(widest.begins.seq, end_seq, found_seq, widest.horizon_ms)
+        self._preferred = next((node for node, page in by_node.items() if page is widest), "")
         return self._known
 
     async def between(self, after_seq: int, end_seq: int) -> AsyncIterator[LoggedEntry]:
@@ -131,22 +152,21 @@ class LogReader:
     async def each(self, seqs: Iterable[int]) -> AsyncIterator[LoggedEntry]:
         """Yield those of these entries that may be read, in the order of the log."""
         for seq in sorted(seqs):
-            if seq > (self._known or await self.extent()).begins_seq:
+            if seq > (self._known or await self.extent(END_SEQ)).begins_seq:
                 async for logged in self.between(seq - 1, seq):
                     yield logged
 
     async def search(self, asked: Search) -> Searched:
-        """Take one step of a search. If the nearest replica lacks some history, the one with the most takes it."""
+        """Take one step of a search, at the replica with the most history if that can."""
+        known = self._known or await self.extent(END_SEQ)
+        if (up_to_seq := asked.up_to_seq or max(known.end_seq, self.acknowledged_seq)) <= known.begins_seq:
+            return Searched([], 0, known.horizon_ms)
         for node in self._nodes():
-            answer = await self._ask(node, "POST", "search", body=encode(asked))
+            answer = await self._ask(node, "POST", "search", body=encode(replace(asked, up_to_seq=up_to_seq)))
             if answer is not None and answer[0] == HTTPStatus.OK:
-                found = decode_msgpack(answer[1], Searched)
-                if found.horizon_ms > asked.since_ms and self._known is None and await self.extent():
-                    return await self.search(asked)
-                return found
-        if (await self.extent()).end_seq:
-            raise LogError("no node searches its log: see shadowq status")
-        return Searched([], 0, 0)
+                self._preferred = node
+                return decode_msgpack(answer[1], Searched)
+        raise LogError("no node searches its log: see shadowq status")
 
     async def find(
         self, needles: list[bytes], since_ms: int = 0, count_max: int = 1 << 30, up_to_seq: int = 0

@@ -33,8 +33,9 @@ from distribution_manager.admin.operation_log.selection import (
     PLACE_BITS,
     Arrival,
     Counts,
-    Course,
     Courses,
+    MessageState,
+    Wanted,
     arrivals,
     with_due_time,
 )
@@ -46,9 +47,7 @@ from distribution_manager.service.queue_service import QueueService
 from distribution_manager.service.shard_calls import named_shard
 from shadowq.admin import routes
 from shadowq.admin.log import ReplayLine, ReplayQuery
-from shadowq.protocol.browsing import Filter
 from shadowq.protocol.commands import OutboxMessage, Purge, Recipient, Undo
-from shadowq.protocol.history import is_wanted
 from shadowq.protocol.message_rules import unpack_attributes
 from shadowq.protocol.topics import copy_for, is_topic
 
@@ -95,18 +94,22 @@ class ReplayApi(Handlers):
         if not REPLAY_ID.fullmatch(replay_id):
             raise MistakeError(f"id: {replay_id!r} is not a replay id of 16 hexadecimal digits")
         require_history(source)
-        shard, wanted_filter = named_shard(source, query.get("shard", "")), filter_in(query)
+        shard, chosen = (
+            named_shard(source, query.get("shard", "")),
+            Wanted(filter=filter_in(query), function=query.get("function", "")),
+        )
         reader = LogReader(self._core, self._peers, shard)
+        reader.acknowledged_seq = (await self._queues.summarize(source, shard)).seq
         wanted = await locate(reader, source.name, query)
         async with lines(call.request) as out:
             await out.write({"type": "replay", "id": replay_id, "from": wanted.first, "to": wanted.last})
             number = int(query.get("shard") or 0)
             replay_id += f"/{number}" if number else ""  # The numbers of two shards must not meet at the target.
             batches = Batches(partial(self._queues.accept, target, f"replay/{replay_id}"), rate)
-            replay = _Replay(self._queues, source, out, None if "dry_run" in query else batches, wanted_filter)
+            replay = _Replay(self._queues, source, out, None if "dry_run" in query else batches, chosen)
             replay.copier = Copier(subscribed[0], source.fifo) if subscribed else None
             replay.takes_waiting = query.get("waiting") == "1" or is_topic(source.name)
-            await replay.run(reader, wanted)
+            await replay.run(reader, wanted, number)
         return out.response
 
 
@@ -118,24 +121,31 @@ class _Replay:
     source: QueueMetadata
     out: Lines[ReplayLine]
     batches: Batches | None
-    filter: Filter
+    chosen: Wanted
     copier: Copier | None = None
     takes_waiting: bool = False
     counts: Counts = field(default_factory=Counts)
     courses: Courses = field(default_factory=Courses)
     _read_seq: int = 0
+    _next_keys: dict[int, int] = field(default_factory=dict)
+    """By its key, the key under which an undo has brought a message back."""
 
-    async def run(self, reader: LogReader, wanted: Range) -> None:
+    async def run(self, reader: LogReader, wanted: Range, shard_number: int = 0) -> None:
         self._read_seq, self.out.next_seq = wanted.first - 1, lambda: self._next_seq
         if not is_topic(self.source.name):
             async for logged in reader.between(wanted.first - 1, wanted.end_seq):
                 self.courses.read(logged)
+                for one in (
+                    arrivals(logged) if any(type(one.command) is Undo for one in logged.entry.operations) else ()
+                ):
+                    if type(one.command) is Undo and one.carried and one.command.source.endswith(f"/{shard_number}"):
+                        self._next_keys[one.carried.number] = one.key
                 await self.out.now_and_then(self._progress)
         async for logged in reader.between(wanted.first - 1, wanted.last):
             if logged.entry.unix_ms > wanted.until_ms:
                 break
             self.counts.purges += sum(isinstance(one.command, Purge) for one in logged.entry.operations)
-            for arrival in arrivals(logged, self.counts):
+            for arrival in arrivals(logged, self.counts) if logged.entry.unix_ms >= wanted.since_ms else ():
                 if message := self._message(arrival, logged.entry.unix_ms):
                     self.counts.messages += 1
                     if self.batches is not None:
@@ -152,12 +162,15 @@ class _Replay:
         await self.out.write(cast("ReplayLine", end))
 
     def _message(self, arrival: Arrival, arrived_ms: int) -> OutboxMessage | None:
-        course, now_ms = self.courses.of(arrival.key), self.queues.unix_ms
-        if type(arrival.command) is Undo or not is_wanted(arrival.content, self.filter):
+        key = arrival.key
+        while key in self._next_keys:
+            key = self._next_keys[key]
+        course, now_ms = self.courses.of(key), self.queues.unix_ms
+        if type(arrival.command) is Undo or not self.chosen.takes(arrival.content):
             return None
-        if course == Course.CANCELLED:
+        if course == MessageState.CANCELLED:
             self.counts.cancelled += 1
-        elif course == Course.WAITS and not self.takes_waiting:
+        elif course == MessageState.WAITS and not self.takes_waiting:
             self.counts.waiting += 1
         elif self.copier is not None:
             return self.copier.copy(arrival, arrived_ms)

@@ -19,12 +19,14 @@ import msgspec
 from msgspec.structs import astuple, replace
 
 from distribution_manager.admin.operation_log.log_reader import LoggedEntry
+from distribution_manager.service.causes import function_of
 from shadowq.protocol import commands
 from shadowq.protocol.browsing import Filter
-from shadowq.protocol.commands import Content, Heading, OutboxMessage, Published, ShardKey, Undo
+from shadowq.protocol.commands import Content, Heading, Operation, OutboxMessage, Published, ShardKey, Undo
 from shadowq.protocol.history import Fate, Identity, is_wanted
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.log_pages import Given, Repeated, Taken
+from shadowq.protocol.message_rules import unpack_attributes
 from shadowq.protocol.prerelease import sent_id
 from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX, NO_OPTIONS
 
@@ -72,7 +74,7 @@ def arrivals(logged: LoggedEntry, counts: Counts | None = None) -> Iterator[Arri
         number = (logged.entry.seq << 2 * PLACE_BITS) + (index << PLACE_BITS)
         for place, (is_new, identity, content, carried) in enumerate(_offered(logged, index)):
             if not (is_new if logged.happened is None else is_new is not False and keys[identity]):
-                if counts is not None:
+                if counts is not None and type(operation.command) is not Undo:
                     counts.left_out += 1
                 continue
             heading, plain = carried.heading if carried else None, content
@@ -116,7 +118,7 @@ def with_due_time(arrival: Arrival, arrived_ms: int, now_ms: int, queue_delay_ms
     return replace(content, task=None if kept == NO_OPTIONS else kept)
 
 
-class Course(enum.IntEnum):
+class MessageState(enum.IntEnum):
     """What a reading knows of a message."""
 
     UNKNOWN = 0
@@ -124,7 +126,7 @@ class Course(enum.IntEnum):
     ENDED = 2
     CANCELLED = 3
     DELETED = 4
-    """This and the next have happened in the range of an undo."""
+    """DELETED and PURGED mean that the undo's times and consumer match. Otherwise the message has ENDED."""
     PURGED = 5
 
 
@@ -149,7 +151,11 @@ class Wanted(NamedTuple):
     until_ms: int = 0
     consumer: str = ""
     filter: Filter = Filter()
+    function: str = ""
     again: bool = False
+
+    def takes(self, content: Content) -> bool:
+        return is_wanted(content, self.filter) and (not self.function or self.function == function_of(content))
 
     def names(self, *consumers: str) -> bool:
         """A consumer is written as KEY@ADDRESS/WORKER, and each part names it too."""
@@ -158,10 +164,10 @@ class Wanted(NamedTuple):
 
 @dataclass
 class Courses:
-    """The first reading. ``missing`` counts wanted deletions whose arrival came before it.
+    """The first reading. ``missing`` counts the deletions in the range for which it lacks the arrival or the caller.
 
-    Those have keys from ``missing_key`` on, and after a purge they came after ``missing_ms``. ``begun_ms`` is the time
-    of an upgrade in the range, before which the log has no events.
+    An earlier start may find them: at the arrival of ``missing_key``, or for a purge at ``missing_ms``. ``begun_ms``
+    is the time of an upgrade in the range, before which the log has no events.
     """
 
     wanted: Wanted = field(default_factory=Wanted)
@@ -171,76 +177,86 @@ class Courses:
     begun_ms: int = 0
     found: int = 0
     _marks: Marks = field(default_factory=Marks)
-    _purges: list[tuple[int, Course]] = field(default_factory=list)
+    _purges: list[tuple[int, MessageState]] = field(default_factory=list)
     _waiting: int = 0
     _held_by_consumer: Marks = field(default_factory=Marks)
 
     def of(self, key: int) -> int:
-        course, later = self._marks[key], bisect_right(self._purges, (key, Course.PURGED))
-        return self._purges[later][1] if course == Course.WAITS and later < len(self._purges) else course
+        course, later = self._marks[key], bisect_right(self._purges, (key, MessageState.PURGED))
+        return self._purges[later][1] if course == MessageState.WAITS and later < len(self._purges) else course
 
     def read(self, logged: LoggedEntry) -> None:
         wanted, time_ms = self.wanted, logged.entry.unix_ms
         in_range = wanted.since_ms <= time_ms <= wanted.until_ms
+        deletes = logged.deletes() if wanted.consumer else {}
         if wanted.consumer:
-            self._note_consumer(logged)
+            self._note_holders(logged)
         for fate, key, _, detail in logged.events:
             if fate is Fate.ARRIVED:
-                self._marks[key], self._waiting = Course.WAITS, self._waiting + 1
+                self._marks[key], self._waiting = MessageState.WAITS, self._waiting + 1
             elif fate is Fate.DELETED:
-                by_consumer = not wanted.consumer or self._held_by_consumer[key] or wanted.names(detail)
-                self._end(key, Course.DELETED if in_range and by_consumer else Course.ENDED)
+                is_meant = in_range and self._may_be_by_consumer(logged, key, detail, deletes.get(key))
+                self._end(key, MessageState.DELETED if is_meant else MessageState.ENDED)
             elif fate in (Fate.CANCELLED, Fate.REMOVED):
-                self._end(key, Course.CANCELLED if fate is Fate.CANCELLED else Course.ENDED)
+                self._end(key, MessageState.CANCELLED if fate is Fate.CANCELLED else MessageState.ENDED)
             elif fate is Fate.PURGED and logged.happened:
                 self._purge(key, int(detail), logged.happened.oldest_ms, is_wanted=in_range and not wanted.consumer)
             elif fate is Fate.BEGUN and time_ms >= wanted.since_ms:
                 self.begun_ms = time_ms
 
-    def _end(self, key: int, course: Course) -> None:
-        if (before := self._marks[key]) > Course.WAITS:  # A task that is cancelled while it runs leaves later.
+    def _end(self, key: int, course: MessageState) -> None:
+        if (before := self._marks[key]) > MessageState.WAITS:  # A task that is cancelled while it runs leaves later.
             return
-        self._marks[key], self._waiting = course, self._waiting - (before == Course.WAITS)
-        self.found += course is Course.DELETED
-        if course is Course.DELETED and before == Course.UNKNOWN:
+        self._marks[key], self._waiting = course, self._waiting - (before == MessageState.WAITS)
+        self.found += course is MessageState.DELETED
+        if course is MessageState.DELETED and before == MessageState.UNKNOWN:
             self.missing, self.missing_key = self.missing + 1, min(key, self.missing_key or key)
 
     def _purge(self, below_key: int, count: int, oldest_ms: int, *, is_wanted: bool) -> None:
         if not self._purges or self._purges[-1][0] < below_key:
-            self._purges.append((below_key, Course.PURGED if is_wanted else Course.ENDED))
+            self._purges.append((below_key, MessageState.PURGED if is_wanted else MessageState.ENDED))
         self.found += count * is_wanted
         if is_wanted and count > self._waiting:
             self.missing += count - self._waiting
             self.missing_ms = oldest_ms if self.missing_ms is None else self.missing_ms
         self._waiting = 0
 
-    def _note_consumer(self, logged: LoggedEntry) -> None:
-        """A delete counts by its caller. A worker's name is only in the receive that gave it the handle."""
+    def _note_holders(self, logged: LoggedEntry) -> None:
+        """A worker's name may only be in the receive that gave it the handle."""
         for index, operation in enumerate(logged.entry.operations):
             command, outcome = operation.command, logged.outcomes.get(index)
             if isinstance(command, commands.Receive) and isinstance(outcome, Given):
                 for key, _, _ in outcome.messages:
                     self._held_by_consumer[key] = self.wanted.names(command.consumer)
-            elif isinstance(command, commands.Delete) and self.wanted.names(logged.caller_of(operation)):
-                for key, _ in command.handles:
-                    self._held_by_consumer[key] = True
+
+    def _may_be_by_consumer(self, logged: LoggedEntry, key: int, holder: str, delete: Operation | None) -> bool:
+        """If the reading lacks the message's arrival, it may lack its receive too."""
+        if not self.wanted.consumer or self._held_by_consumer[key] or self._marks[key] == MessageState.UNKNOWN:
+            return True
+        is_named = self.wanted.names(holder, logged.caller_of(delete) if delete else "")
+        if not is_named and delete is not None and delete.caller and delete.caller not in logged.callers:
+            self.missing += 1
+        return is_named
 
 
 class Returned:
     """What the Undos in a queue's logs have brought back. ``seen`` is how far each of those logs was read."""
 
     def __init__(self) -> None:
-        self.keys = defaultdict[ShardKey, Marks](Marks)
+        self._keys = defaultdict[str, Marks](Marks)
         self.seen: dict[ShardKey, int] = {}
+
+    def of(self, shard: ShardKey) -> Marks:
+        """Only the shard's number counts: a restored queue has the log of one with another id."""
+        return self._keys[shard.partition("/")[2]]
 
     def read(self, shard: ShardKey, logged: LoggedEntry) -> None:
         self.seen[shard] = max(logged.entry.seq, self.seen.get(shard, 0))
         for index, operation in enumerate(logged.entry.operations):
-            if isinstance(command := operation.command, Undo) and isinstance(
-                logged.outcomes.get(index), commands.Reached
-            ):
+            command, outcome = operation.command, logged.outcomes.get(index)
+            if isinstance(command, Undo) and isinstance(outcome, commands.Reached):
                 for message in command.messages:
-                    self.keys[command.source][message.number] = True
+                    self.of(command.source)[message.number] = True
 
 
 @dataclass
@@ -262,7 +278,7 @@ class Undoing:
         wanted = self.courses.wanted
         for arrival in arrivals(logged):
             course, content = self.courses.of(arrival.key), arrival.content
-            is_chosen = course >= Course.DELETED and is_wanted(content, wanted.filter)
+            is_chosen = course >= MessageState.DELETED and wanted.takes(content)
             if not is_chosen:
                 self._check_dependent(arrival, course)
             elif self.returned[arrival.key] or (type(arrival.command) is Undo and not wanted.again):
@@ -271,17 +287,17 @@ class Undoing:
                 self.counts.messages += 1
                 yield self._again(arrival, logged.entry.unix_ms, now_ms)
             is_known = self.keeps_statuses or content.task
-            if is_known and (is_chosen or course == Course.PURGED) and len(self._references) < REFERENCES_MAX:
+            if is_known and (is_chosen or course == MessageState.PURGED) and len(self._references) < REFERENCES_MAX:
                 names = message_id(*arrival.identity), (content.task or NO_OPTIONS).name
                 self._references.update(hash((content.group_id, name)) for name in names if name)
 
     def _parents(self, content: Content) -> tuple[str, ...]:
-        """These are the dependencies that come back too, or were purged. It had met the others."""
+        """Return the task's dependencies that come back too, or were purged. The others were done before it ran."""
         after, known = (content.task or NO_OPTIONS).after, self._references
         return tuple(one for one in after if hash((content.group_id, one)) in known or len(known) >= REFERENCES_MAX)
 
     def _check_dependent(self, arrival: Arrival, course: int) -> None:
-        has_run = course in (Course.ENDED, Course.DELETED) and type(arrival.command) is not Undo
+        has_run = course in (MessageState.ENDED, MessageState.DELETED) and type(arrival.command) is not Undo
         if has_run and self._parents(arrival.content):
             self.counts.dependents += 1
             if len(self.counts.dependent_ids) < DEPENDENTS_NAMED_MAX:
@@ -297,8 +313,16 @@ class Undoing:
                 asked.lasting(),
                 delay_until_unix_ms=(content.task or NO_OPTIONS).delay_until_unix_ms,
                 expires_unix_ms=asked.expires_unix_ms,
-                unique_key=asked.unique_key if asked.unique_key.startswith(EXCLUSIVE_KEY_PREFIX) else "",
+                unique_key=_unique_key(arrival, asked.unique_key),
                 after=self._parents(arrival.content),
             )
             content = replace(content, task=task)
         return OutboxMessage(arrival.key, arrival.identity, content, now_ms, "")
+
+
+def _unique_key(arrival: Arrival, key: str) -> str:
+    """No other message has the new key. Without any, Celery would take the task for a redriven one, and may skip it."""
+    if key.startswith(EXCLUSIVE_KEY_PREFIX):
+        return key
+    has_had_one = key or any(one[0] == "shadowq.unique-key" for one in unpack_attributes(arrival.content.attributes))
+    return f"undo {message_id(*arrival.identity)} {arrival.key}" if has_had_one else ""

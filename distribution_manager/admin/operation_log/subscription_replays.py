@@ -2,7 +2,8 @@
 
 Model: a subscription whose replay is pending gets no live copies. The runner then notes the version of the topic's
 record, and lets live copies flow again. It replays the publishes whose recipients were chosen by that version or an
-older one. For a FIFO queue, the live copies wait in the topic's outbox until it has finished.
+older one. For a FIFO queue, the live copies wait in the topic's outbox until it has finished. A subscription that is
+live already skips the first step.
 Invariant: at the seam, each publish reaches the subscriber once, live or replayed. The queue remembers how far the
 replay has got, so the topic's next owner can begin it anew.
 """
@@ -11,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from functools import partial
 
 from msgspec.structs import replace
@@ -22,6 +24,7 @@ from distribution_manager.admin.operation_log.selection import arrivals
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.queue_config import history_attributes as policies
 from distribution_manager.core.queue_config.topic_attributes import Subscription, subscriptions_of
+from distribution_manager.service.errors import NoSuchQueueError
 from distribution_manager.service.publishing import is_shut_out
 from distribution_manager.service.queue_service import QueueService
 from shadowq.net.peer_http import Asks
@@ -30,7 +33,7 @@ from shadowq.protocol.errors import InvalidMessageError, RejectedError
 from shadowq.protocol.topics import is_topic
 from shadowq.runtime.slices import one_by_one
 
-SCAN_SECONDS = 0.5
+SCAN_SECONDS, RETRY_SECONDS = 0.5, 3.0
 SETTLED_AFTER_MS = 2_000
 """A replay with an end reads until so long after it, for publishes that were under way."""
 
@@ -86,8 +89,10 @@ class _Replay:
             pass
         except RejectedError as error:
             log.info("the replay of %s into %s waits: %s", *names, error)
+            await asyncio.sleep(RETRY_SECONDS)
         except Exception:
             log.exception("the replay of %s into %s failed here", *names)
+            await asyncio.sleep(RETRY_SECONDS)
 
     def _own(self, topic: QueueMetadata) -> Subscription:
         own = self._subscription.id, self._subscription.replay_id
@@ -121,7 +126,8 @@ class _Replay:
             is_last = end_ms is None or queues.unix_ms > end_ms + SETTLED_AFTER_MS
             end_seq = (await queues.summarize(topic, topic.home)).seq
             async for logged in self._reader.between(seq, end_seq):
-                for arrival in arrivals(logged) if end_ms is None or logged.entry.unix_ms <= end_ms else ():
+                is_in_range = max(start_ms, allowed_ms) <= logged.entry.unix_ms <= (end_ms or math.inf)
+                for arrival in arrivals(logged) if is_in_range else ():
                     command = arrival.command
                     version = command.version if isinstance(command, Publish) else 0
                     version = command.topic_version if isinstance(command, AcceptRows) else version
@@ -145,8 +151,10 @@ class _Replay:
             raise _EndedError
         topic = max(topic, self._topic, key=lambda one: one.version)
         one, target = self._own(topic), await queues.find_queue(name)
-        if target is None or topic.name in target.closed_to or is_shut_out(queues, topic.name, name, one.consent):
-            raise _FailedError("the queue does not exist, or does not allow the topic")
+        if target is None:
+            raise NoSuchQueueError(name)
+        if topic.name in target.closed_to or is_shut_out(queues, topic.name, name, one.consent):
+            raise _FailedError("the queue does not allow the topic")
         if policies.ARCHIVE not in topic.attributes:
             raise _FailedError("the topic has no ArchivePolicy any more")
         return target

@@ -16,21 +16,38 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from distribution_manager.admin.handlers import Handlers
-from distribution_manager.admin.operation_log.log_api import LOG_ERRORS, Lines, filter_in, lines, numbers_in
-from distribution_manager.admin.operation_log.log_reader import IncompleteError, LoggedEntry, LogReader, MistakeError
+from distribution_manager.admin.operation_log.log_api import (
+    LOG_ERRORS,
+    Lines,
+    filter_in,
+    lines,
+    numbers_in,
+    require_version,
+)
+from distribution_manager.admin.operation_log.log_reader import (
+    CLOCKS_APART_MS_MAX,
+    IncompleteError,
+    LogError,
+    LoggedEntry,
+    LogReader,
+    MistakeError,
+    require_history,
+)
 from distribution_manager.admin.operation_log.selection import arrivals
-from distribution_manager.admin.operation_log.trace_steps import Lead, Story, subscription_steps
-from distribution_manager.admin.route_dispatch import Call, RefusalError, handles
+from distribution_manager.admin.operation_log.trace_steps import Lead, Story
+from distribution_manager.admin.route_dispatch import Call, handles
 from distribution_manager.core.etcd.records import QueueMetadata, meta_key
 from distribution_manager.core.manager import ManagerCore
+from distribution_manager.core.queue_config.history_attributes import history_ms
 from distribution_manager.core.queue_config.queue_attributes import decode_queue
+from distribution_manager.service.queue_service import QueueService
 from shadowq.admin import routes
 from shadowq.admin.log import TraceLine, TraceQuery
 from shadowq.net.peer_http import Asks
-from shadowq.protocol import versions
 from shadowq.protocol.browsing import Filter
 from shadowq.protocol.commands import Configure, ShardKey, encode
-from shadowq.protocol.history import NO_IDENTITY, Fate, Identity, Search, has_text, needle_for_key
+from shadowq.protocol.errors import RejectedError
+from shadowq.protocol.history import NO_IDENTITY, Fate, Identity, Search, Searched, has_text, needle_for_key
 from shadowq.protocol.ids import is_message_id, message_id, parts_of_id
 from shadowq.protocol.topics import is_topic
 from shadowq.telemetry.logs import time_text
@@ -39,8 +56,9 @@ MESSAGES_DEFAULT, MESSAGES_MAX = 10, 100
 SEARCHES_MAX = 8
 """So many shards are searched at once."""
 ENTRIES_PER_STORY_MAX = 2_000
-CLOCKS_APART_MS_MAX = 60_000
-NAMED_MAX = 5
+QUEUES_NAMED_MAX = 5
+RECORDS_TRIED_MAX = 5
+"""So many changes before a publish are looked at for the topic's record."""
 
 
 class TraceApi(Handlers):
@@ -54,33 +72,46 @@ class TraceApi(Handlers):
             raise MistakeError("give a message's id, an attribute, or text of its body")
         if identity is None and not bodies:
             raise MistakeError("a search for text or attributes needs bodies=1, and so the role read")
-        if not self._queues.supports(versions.HISTORY):
-            raise RefusalError(409, "a trace needs a cluster at version 6: run shadowq upgrade --finish")
+        require_version(self._queues)
         known = self._core.directory.queues.values()
         queues = [self._known_queue(query["queue"])] if query.get("queue") else list(known)
+        if query.get("queue"):
+            require_history(queues[0])
         queues.sort(key=lambda one: not is_topic(one.name))
         async with lines(call.request) as out:
-            trace = _Trace(self._core, self._peers, out, bodies)
+            trace = _Trace(self._queues, self._core, self._peers, out, bodies)
             asked = Search([encode(identity)] if identity else [], wanted, since_ms=since_ms)
             has_more = await trace.run(queues, asked, identity, min(limit or MESSAGES_DEFAULT, MESSAGES_MAX))
             late = sorted((one for one in trace.horizons.items() if one[1] > since_ms), key=lambda one: -one[1])
-            if late and since_ms and query.get("partial") != "1":
-                raise IncompleteError.before(*late[0])
-            if late:
-                named = ", ".join(f"{name} at {time_text(start_ms / 1000)}" for name, start_ms in late[:NAMED_MAX])
-                others = f", and that of {len(late) - NAMED_MAX} other queues earlier" * (len(late) > NAMED_MAX)
-                await out.write({"type": "notice", "text": f"the history begins: for {named}{others}"})
+            notices = {
+                "these keep no history": [one.name for one in queues if history_ms(one.attributes) == 0],
+                "the history begins": [f"for {name} at {time_text(start_ms / 1000)}" for name, start_ms in late],
+                "these cannot be read now": list(trace.unread),
+            }
+            for start, names in notices.items():
+                others = f", and {len(names) - QUEUES_NAMED_MAX} more" * (len(names) > QUEUES_NAMED_MAX)
+                if names:
+                    await out.write(
+                        {"type": "notice", "text": f"{start}: {', '.join(names[:QUEUES_NAMED_MAX])}{others}"}
+                    )
+            if query.get("partial") != "1":
+                for name, reason in trace.unread.items():
+                    raise IncompleteError(f"{name} was not searched: {reason}")
+                if late and since_ms:
+                    raise IncompleteError.before(*late[0])
             await out.write({"type": "end", "more": has_more, "horizon_ms": late[0][1] if late else 0})
         return out.response
 
 
 @dataclass
 class _Trace:
+    queues: QueueService
     core: ManagerCore
     peers: Asks
     out: Lines[TraceLine]
     bodies: bool
     horizons: dict[str, int] = field(default_factory=dict)
+    unread: dict[str, RejectedError] = field(default_factory=dict)
     _seen: set[tuple[str, Identity]] = field(default_factory=set)
     _readers: dict[ShardKey, LogReader] = field(default_factory=dict)
 
@@ -100,16 +131,17 @@ class _Trace:
                         continue
                     if told == limit:
                         return True
-                    told += await self._tell(Lead(queue.name, (found,), since_ms))
+                    told += await self._tell(Lead(queue.name, (found,), since_ms, found_at=(shard, seq)))
         return False
 
     async def _finds(
         self, queues: list[QueueMetadata], asked: Search
     ) -> AsyncIterator[tuple[QueueMetadata, ShardKey, int]]:
-        waiting = deque((queue, shard, asked) for queue in queues for shard in queue.shard_keys)
+        kept = [one for one in queues if history_ms(one.attributes) != 0]
+        waiting = deque((queue, shard, asked) for queue in kept for shard in queue.shard_keys)
         while waiting:
             turn = [waiting.popleft() for _ in range(min(SEARCHES_MAX, len(waiting)))]
-            answers = await asyncio.gather(*(self._reader(shard).search(one) for _, shard, one in turn))
+            answers = await asyncio.gather(*(self._search(*one) for one in turn))
             for (queue, shard, one), found in zip(turn, answers, strict=True):
                 self.horizons[queue.name] = max(found.horizon_ms, self.horizons.get(queue.name, 0))
                 if found.up_to_seq:
@@ -118,25 +150,43 @@ class _Trace:
                     yield queue, shard, seq
             await self.out.now_and_then(lambda: None)
 
+    async def _search(self, queue: QueueMetadata, shard: ShardKey, asked: Search) -> Searched:
+        try:
+            return await self._reader(shard).search(asked)
+        except LogError as error:
+            self.unread[queue.name] = error
+            return Searched([], 0, 0)
+
     async def _tell(self, first: Lead) -> bool:
         """Return False if the story has ended before the period of its queue's history, and so is not told."""
         story, leads, is_current = Story(self.bodies), deque([first]), False
         while leads:
             lead = leads.popleft()
             if (queue := self.core.directory.queue(lead.queue)) is None:
-                story.gaps.append(f"{lead.queue} has been deleted, and its history with it")
+                story.gaps.append(f"{lead.queue} does not exist, or was deleted with its history")
                 continue
-            identities = [one for one in await self._identities(queue, lead) if (queue.name, one) not in self._seen]
-            self._seen.update((queue.name, one) for one in identities)
-            for shard in queue.shard_keys if identities else ():
-                is_current |= await self._read(story, queue, shard, lead._replace(identities=tuple(identities)))
+            try:
+                is_current |= await self._follow(story, queue, lead)
+            except RejectedError as error:
+                self.unread[queue.name] = error
+                story.gaps.append(f"{queue.name} cannot be read now")
             leads += story.take_leads(self.core.directory.queues)
             await self.out.now_and_then(lambda: None)
         if is_current:
             await self.out.write(story.line(message_id(*first.identities[0]), first.queue))
         return is_current
 
-    async def _identities(self, queue: QueueMetadata, lead: Lead) -> list[Identity]:
+    async def _follow(self, story: Story, queue: QueueMetadata, lead: Lead) -> bool:
+        """Add what happened in one queue. Return whether the message is still there, or was within the period."""
+        named = await self._identities(lead)
+        lead = lead._replace(identities=tuple(one for one in named if (queue.name, one) not in self._seen))
+        self._seen.update((queue.name, one) for one in named)
+        found = [await self._read(story, queue, shard, lead) for shard in queue.shard_keys if lead.identities]
+        if queue.name not in story.moments and queue.name not in story.refusers and (found or not named):
+            story.gaps.append(f"it has not reached {queue.name} yet, or the history of that queue lacks it")
+        return any(found)
+
+    async def _identities(self, lead: Lead) -> list[Identity]:
         """A copy's id does not tell that of its original, but its number in the outbox does."""
         if lead.copied is None:
             return list(lead.identities)
@@ -146,33 +196,34 @@ class _Trace:
         return [identity for fate, key, identity, _ in events if (fate, key) == (Fate.COPIED, number)]
 
     async def _read(self, story: Story, queue: QueueMetadata, shard: ShardKey, lead: Lead) -> bool:
-        """Add what happened in one shard. Return whether the message is still there, or was within the period."""
+        """As ``_follow``, for one shard. Only a purge ends a message without naming its id."""
         reader, needles = self._reader(shard), [encode(one) for one in lead.identities]
+        reader.acknowledged_seq = (await self.queues.summarize(queue, shard)).seq
         since_ms = lead.since_ms and lead.since_ms - CLOCKS_APART_MS_MAX
-        if not (seqs := await reader.find(needles, since_ms, ENTRIES_PER_STORY_MAX)):
-            return False
+        seqs = await reader.find(needles, since_ms, ENTRIES_PER_STORY_MAX)
         if len(seqs) >= ENTRIES_PER_STORY_MAX:
             story.gaps.append(f"only its last {len(seqs)} steps in {queue.name} are shown")
+        if not (own := {*seqs, *(seq for at, seq in [lead.found_at or ("", 0)] if at == shard)}):
+            return False
+        purges = [] if is_topic(queue.name) else await reader.find([encode(NO_IDENTITY)], since_ms)
         life, last_ms = story.life_in(queue, lead.identities), 0
-        async for logged in reader.each(seqs):
-            last_ms = logged.entry.unix_ms
-            for arrival in life.read(logged):
-                record = await self._record_before(reader, queue, logged)
-                story.moments[queue.name][-1].texts += subscription_steps(arrival, record, bodies=self.bodies)
-        purges = await reader.find([encode(NO_IDENTITY)], last_ms) if life.keys else []
-        async for logged in reader.each(seq for seq in purges if seq > seqs[0]):
-            if life.keys:
-                life.read(logged)
+        for seq in sorted(own.union(purges)):
+            async for logged in reader.each([seq] if life.keys or seq in own else ()):
                 last_ms = logged.entry.unix_ms
+                for arrival in life.read(logged):
+                    story.add_subscriptions(queue, arrival, await self._record_before(reader, queue, logged))
         life.end()
         return bool(life.keys) or last_ms >= reader.horizon_ms
 
-    async def _record_before(self, reader: LogReader, topic: QueueMetadata, logged: LoggedEntry) -> QueueMetadata:
-        """Return the topic's record as it was at this entry, or its present one if the history lacks that."""
-        seqs = []
-        if topic.modified_ms >= logged.entry.unix_ms - CLOCKS_APART_MS_MAX:
-            seqs = await reader.find([encode(NO_IDENTITY)], count_max=NAMED_MAX, up_to_seq=logged.entry.seq)
+    async def _record_before(
+        self, reader: LogReader, topic: QueueMetadata, logged: LoggedEntry
+    ) -> QueueMetadata | None:
+        """Return the topic's record as it was at this entry, or None if that is no longer known."""
+        if topic.modified_ms < logged.entry.unix_ms - CLOCKS_APART_MS_MAX:
+            return topic
+        seqs = await reader.find([encode(NO_IDENTITY)], count_max=RECORDS_TRIED_MAX, up_to_seq=logged.entry.seq)
         commands = [one.command async for earlier in reader.each(seqs) for one in earlier.entry.operations]
         records = [one.queue for one in commands if isinstance(one, Configure) and one.queue.value]
-        newest = max(records, key=lambda one: one.version, default=None)
-        return decode_queue(meta_key(topic.queue_id), newest.value) if newest else topic
+        if newest := max(records, key=lambda one: one.version, default=None):
+            return decode_queue(meta_key(topic.queue_id), newest.value)
+        return topic if topic.modified_ms <= logged.entry.unix_ms else None

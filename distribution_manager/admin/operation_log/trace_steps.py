@@ -33,7 +33,7 @@ from shadowq.text.quoting import abridged
 
 BODY_CHARACTERS_MAX, TEXT_CHARACTERS_MAX = 2_000, 300
 _PASSED_ON = {Fate.DEAD_LETTERED: "became a dead letter for", Fate.MOVED: "moved to", Fate.COPIED: "copied to"}
-_SOURCES = {"replay": "replayed", "copy": "copied here by an operator", "send": "sent by an operator"}
+_SOURCES = {"replay": "replayed from a history", "copy": "copied here by an operator", "send": "sent by an operator"}
 
 
 class Lead(NamedTuple):
@@ -43,6 +43,8 @@ class Lead(NamedTuple):
     identities: tuple[Identity, ...]
     since_ms: int = 0
     copied: tuple[ShardKey, int] | None = None
+    found_at: tuple[ShardKey, int] | None = None
+    """A search has found it in this entry."""
 
 
 @dataclass
@@ -63,7 +65,27 @@ class Story:
     leads: list[Lead] = field(default_factory=list)
     origins: list[tuple[ShardKey, commands.OutboxMessage]] = field(default_factory=list)
     moments: dict[str, list[_Moment]] = field(default_factory=dict)
+    refusers: set[str] = field(default_factory=set)
     _waits_in: list[str] = field(default_factory=list)
+
+    def add_subscriptions(self, topic: QueueMetadata, arrival: Arrival, then: QueueMetadata | None) -> None:
+        """``then`` is the topic's record at the time of the publish, if that is known."""
+        command, recipients = arrival.command, arrival.carried.recipients if arrival.carried else ()
+        if isinstance(command, commands.Publish):
+            published: Published = command.messages[arrival.number % (1 << PLACE_BITS)]
+            recipients = published.recipients
+        self.refusers |= {one.queue for one in recipients if one.refusal}
+        texts, took = self.moments[topic.name][-1].texts, {one.queue for one in recipients}
+        texts += (
+            f"{one.queue} did not get it: {one.refusal}" if one.refusal else f"{one.queue} took it"
+            for one in recipients
+        )
+        others = [one for one in subscriptions_of(then.attributes if then else {}) if one.queue not in took]
+        texts += (f"{one.queue} did not get it: {_why_not(one, arrival, bodies=self.bodies)}" for one in others)
+        if then is None:
+            self.gaps.append(f"the history lacks which other subscriptions {topic.name} had")
+        elif not (recipients or others):
+            texts.append("the topic had no subscription")
 
     def life_in(self, queue: QueueMetadata, identities: tuple[Identity, ...]) -> Life:
         return Life(self, queue, identities, self._waits_in)
@@ -113,7 +135,10 @@ class Life:
         texts = [self._arrived(logged, one) for one in own]
         self.keys |= {one.key for one in own if one.heading is None}
         later = [*self._received(logged), *self._events(logged)]
-        if later and not (own or self._has_begun):
+        if logged.happened is None:
+            self.keys.clear()
+            self.story.gaps.append("what happened before the upgrade to cluster version 6 is not all recorded")
+        elif later and not (own or self._has_begun):
             self.story.gaps.append(f"the history of {self.queue.name} lacks how it came there")
         self._has_begun |= bool(own or later)
         targets = [one.queue for one in self.story.leads[leads:] if one.queue != self.queue.name]
@@ -141,7 +166,7 @@ class Life:
         story.origins.append((command.source.partition("@")[0], carried))
         if carried.source and (carried.copy or not carried.redriven):
             return f"arrived as a dead letter of {carried.source}"
-        return ("arrived" if carried.copy else "redriven") + named
+        return ("arrived" if carried.copy else "moved here") + named
 
     def _received(self, logged: LoggedEntry) -> Iterator[str]:
         for index, operation in enumerate(logged.entry.operations):
@@ -163,7 +188,7 @@ class Life:
             elif fate is Fate.REPORTED:
                 yield self._reported(logged, key)
             elif fate is Fate.DELETED:
-                yield f"deleted by {_who(self._deleter(logged, key) or detail)}"
+                yield f"deleted by {_who(self._deleter(logged, key, detail))}"
             elif fate is Fate.CANCELLED or (fate is Fate.REMOVED and not is_passed_on):
                 yield "cancelled" if fate is Fate.CANCELLED else detail or "expired"
             elif fate in _PASSED_ON:
@@ -195,10 +220,10 @@ class Life:
         own = (event[0] for event in logged.events if event[2] in self.identities)
         return any(fate in (Fate.ARRIVED, Fate.REMOVED) for fate in own)
 
-    def _deleter(self, logged: LoggedEntry, key: int) -> str:
-        deletes = (one for one in logged.entry.operations if isinstance(one.command, commands.Delete))
-        own = (one for one in deletes if isinstance(one.command, commands.Delete) and key in dict(one.command.handles))
-        return next(map(logged.caller_of, own), "")
+    def _deleter(self, logged: LoggedEntry, key: int, holder: str) -> str:
+        """The holder's name begins like that of its caller, and may add a worker."""
+        caller = logged.caller_of(delete) if (delete := logged.deletes().get(key)) else ""
+        return holder if holder.startswith(caller) else caller
 
     def _reported(self, logged: LoggedEntry, key: int) -> str:
         batches = (one.command.reports for one in logged.entry.operations if isinstance(one.command, commands.Report))
@@ -206,7 +231,7 @@ class Life:
             one for batch in batches for one in batch if one[0] == key and one[2].course is not Course.KEEP
         )
         if report.unstarted:
-            return f"delivery {delivery} was given back before it began"
+            return f"delivery {delivery} was given back without an attempt"
         error = report.error or (report.text if report.course is Course.FAIL else "")
         why = f": {abridged(error, TEXT_CHARACTERS_MAX)}" if error and self.story.bodies else ""
         return f"delivery {delivery} failed{' for good' if report.course is Course.FAIL else ''}{why}"
@@ -214,20 +239,6 @@ class Life:
 
 def _who(caller: str) -> str:
     return caller or "an unnamed client"
-
-
-def subscription_steps(arrival: Arrival, topic: QueueMetadata, *, bodies: bool) -> Iterator[str]:
-    """``topic`` is its record at the time of the publish."""
-    command, recipients = arrival.command, arrival.carried.recipients if arrival.carried else ()
-    if isinstance(command, commands.Publish):
-        published: Published = command.messages[arrival.number % (1 << PLACE_BITS)]
-        recipients = published.recipients
-    for one in recipients:
-        yield f"{one.queue} did not get it: {one.refusal}" if one.refusal else f"{one.queue} took it"
-    others = [one for one in subscriptions_of(topic.attributes) if one.queue not in {to.queue for to in recipients}]
-    yield from (f"{one.queue} did not get it: {_why_not(one, arrival, bodies=bodies)}" for one in others)
-    if not (recipients or others):
-        yield "the topic had no subscription"
 
 
 def _why_not(one: Subscription, arrival: Arrival, *, bodies: bool) -> str:

@@ -14,30 +14,35 @@ from typing import cast
 from aiohttp import web
 from msgspec.structs import asdict
 
-from distribution_manager.access.principals import INTERNAL
+from distribution_manager.access.principals import INTERNAL, Principal
 from distribution_manager.admin.handlers import Handlers, refuse_topic
 from distribution_manager.admin.operation_log.batches import Batches
-from distribution_manager.admin.operation_log.log_api import LOG_ERRORS, Lines, filter_in, lines, numbers_in
+from distribution_manager.admin.operation_log.log_api import (
+    LOG_ERRORS,
+    Lines,
+    author,
+    filter_in,
+    lines,
+    numbers_in,
+    require_version,
+)
 from distribution_manager.admin.operation_log.log_reader import (
+    CLOCKS_APART_MS_MAX,
     IncompleteError,
     LogReader,
     MistakeError,
     require_history,
 )
 from distribution_manager.admin.operation_log.selection import Counts, Courses, Returned, Undoing, Wanted
-from distribution_manager.admin.route_dispatch import Call, RefusalError, handles
+from distribution_manager.admin.route_dispatch import Call, handles
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.service.queue_service import QueueService
 from shadowq.admin import routes
 from shadowq.admin.log import ReplayLine, UndoQuery
-from shadowq.protocol import versions
 from shadowq.protocol.commands import OutboxMessage, Reached, ShardKey, Undo
 from shadowq.protocol.history import Fate, needle_for_key
 from shadowq.protocol.task_options import STATUS_RETENTION
 from shadowq.telemetry.logs import time_text
-
-CLOCKS_APART_MS_MAX = 60_000
-"""The log of the home shard is read from so much earlier, since it has the Undos for the other shards."""
 
 
 class UndoApi(Handlers):
@@ -46,20 +51,20 @@ class UndoApi(Handlers):
         query = call.query
         refuse_topic(query["queue"])
         queue, numbers = self._known_queue(query["queue"]), numbers_in(query, "since_ms", "until_ms", "rate")
-        if not self._queues.supports(versions.HISTORY):
-            raise RefusalError(409, "an undo needs a cluster at version 6: run shadowq upgrade --finish")
+        require_version(self._queues)
         require_history(queue)
         since_ms, until_ms, rate = numbers
         until_ms = min(until_ms or self._queues.unix_ms, self._queues.unix_ms)
         if since_ms > until_ms:
-            raise MistakeError("the range ends before it begins")
-        wanted = Wanted(since_ms, until_ms, query.get("consumer", ""), filter_in(query), query.get("again") == "1")
+            raise MistakeError("the range begins in the future, or after its end")
+        consumer, function, again = query.get("consumer", ""), query.get("function", ""), query.get("again") == "1"
+        wanted = Wanted(since_ms, until_ms, consumer, filter_in(query), function, again)
         readers = {shard: LogReader(self._core, self._peers, shard) for shard in queue.shard_keys}
         async with lines(call.request) as out:
             await out.write({"type": "replay", "since_ms": since_ms, "until_ms": until_ms})
-            undo = _Undo(self._queues, queue, readers, out, accepts_gaps=query.get("partial") == "1")
+            undo = _Undo(self._queues, queue, readers, out, accepts_gaps=query.get("partial") == "1", author=author())
             plans = {shard: await undo.plan(shard, wanted) for shard in readers}
-            await undo.run(plans, rate, dry_run=query.get("dry_run") == "1")
+            await undo.run(plans, rate, dry_run="dry_run" in query)
         return out.response
 
 
@@ -79,6 +84,7 @@ class _Undo:
     readers: dict[ShardKey, LogReader]
     out: Lines[ReplayLine]
     accepts_gaps: bool
+    author: Principal = INTERNAL
     counts: Counts = field(default_factory=Counts)
     returned: Returned = field(default_factory=Returned)
     horizon_ms: int = 0
@@ -89,10 +95,13 @@ class _Undo:
         return (await self.queues.summarize(self.queue, shard)).seq
 
     async def plan(self, shard: ShardKey, wanted: Wanted) -> _Plan:
-        """Read what became of the shard's messages. Raises IncompleteError unless gaps are accepted."""
+        """Read what became of the shard's messages. Raises IncompleteError unless gaps are accepted.
+
+        The home shard must come first. In a standard queue it has all Undos, so its horizon counts for the others.
+        """
         reader, end_seq = self.readers[shard], await self._end_seq(shard)
         extent = await reader.extent(since_ms=max(1, wanted.since_ms - CLOCKS_APART_MS_MAX))
-        wanted = self._within(wanted, extent.horizon_ms)
+        wanted = self._within(wanted, max(extent.horizon_ms, 0 if self.queue.fifo else self.horizon_ms))
         plan = await self._read(shard, wanted, extent.after_seq, end_seq)
         self._within(wanted, plan.courses.begun_ms)
         if (courses := plan.courses).missing:
@@ -105,7 +114,10 @@ class _Undo:
             plan = await self._read(shard, wanted, max(min(seqs), extent.begins_seq), end_seq)
         if (missing := plan.courses.missing) and not self.accepts_gaps:
             start = time_text(extent.horizon_ms / 1000) if extent.horizon_ms else "the upgrade to version 6"
-            raise IncompleteError(f"{missing} of the deleted messages were sent before {start}, and are not kept")
+            lacked = "sends or consumers" if wanted.consumer else "sends"
+            raise IncompleteError(
+                f"the history begins at {start}, and lacks the {lacked} of deleted messages ({missing})"
+            )
         self.counts.missing += missing
         return plan
 
@@ -131,14 +143,14 @@ class _Undo:
         keeps_statuses = STATUS_RETENTION in self.queue.attributes
         delay_ms = 1000 * int(self.queue.attributes.get("DelaySeconds", 0))
         waiting = sum(one.held for one in (await self.queues.summarize_all(self.queue)).values())
-        for shard, plan in plans.items():
-            undoing = Undoing(plan.courses, self.returned.keys[shard], counts, keeps_statuses, delay_ms)
+        for shard, plan in (one for one in plans.items() if one[1].courses.found):
+            undoing = Undoing(plan.courses, self.returned.of(shard), counts, keeps_statuses, delay_ms)
             batches = Batches(partial(self._send, shard), rate)
 
             def progress(batches: Batches = batches) -> ReplayLine:
                 return {"type": "progress", "messages": counts.messages - len(batches.waiting), "found": found}
 
-            async for logged in self.readers[shard].between(plan.after_seq, plan.end_seq * bool(plan.courses.found)):
+            async for logged in self.readers[shard].between(plan.after_seq, plan.end_seq):
                 if logged.entry.unix_ms > plan.courses.wanted.until_ms and not undoing.may_have_dependents:
                     break
                 for message in undoing.read(logged, self.queues.unix_ms):
@@ -159,9 +171,9 @@ class _Undo:
             async for logged in self.readers[target].between(returned.seen[target], await self._end_seq(target)):
                 returned.read(target, logged)
         self._is_unsure = True
-        if left := [one for one in messages if not returned.keys[origin][one.number]]:
+        if left := [one for one in messages if not returned.of(origin)[one.number]]:
             command = Undo(origin, left, seen_seq=returned.seen[target])
-            _, _, result = await self.queues.execute(self.queue, target, command, INTERNAL)
+            _, _, result = await self.queues.execute(self.queue, target, command, self.author)
             assert isinstance(result, Reached), "an Undo is answered by Reached"
             returned.seen[target] = result.position
         self._is_unsure = False

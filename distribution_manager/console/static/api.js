@@ -70,7 +70,7 @@ export function stream(method, path, query, onLine, signal) {
       const texts = (rest + part.value).split("\n");
       rest = texts.pop();
       for (const line of texts.filter(Boolean).map((text) => JSON.parse(text))) {
-        if (line.type === "failed") throw new Refused(line.text);
+        if (line.type === "failed") throw new Refused(line.text.replace(/\. To accept .* --partial$/, ""));
         onLine(line);
         if (line.type === "end") return;
       }
@@ -110,18 +110,20 @@ function goToNextConsole() {
   silent.left = new AbortController();
 }
 
-async function ask({ origin, left }, method, path, { body, signal, read, timeoutMs = TIMEOUT_MS }) {
+function ask({ origin, left }, method, path, options) {
   const silence = new AbortController();
   let timer;
   function onSignOfLife() {
     clearTimeout(timer);
-    timer = setTimeout(() => silence.abort(), timeoutMs);
+    timer = setTimeout(() => silence.abort(), options.timeoutMs ?? TIMEOUT_MS);
   }
   onSignOfLife();
-  const common = {
-    headers: { Authorization: `Bearer ${session.ticket}` },
-    signal: AbortSignal.any([left.signal, silence.signal, signal].filter(Boolean)),
-  };
+  const signal = AbortSignal.any([left.signal, silence.signal, options.signal].filter(Boolean));
+  return exchange(origin, method, path, { ...options, signal, onSignOfLife }).finally(() => clearTimeout(timer));
+}
+
+async function exchange(origin, method, path, { body, signal, read, onSignOfLife }) {
+  const common = { headers: { Authorization: `Bearer ${session.ticket}` }, signal };
   if (body?.length > FIRST_BODY_CHARACTERS_MAX) await (await fetch(origin + target("latency"), common)).text();
   const response = await fetch(origin + path, { ...common, method, body });
   if (response.ok) return read ? read(response, onSignOfLife) : response.text();

@@ -48,7 +48,9 @@ class Callers:
         if len(self._known) >= CALLERS_MAX:
             self._known.clear()
 
-    def take(self) -> list[Caller]:
-        """The callers that the entry must explain."""
+    def take(self, *, may_erase: bool = False) -> list[Caller]:
+        """The callers that the entry must explain. If it ``may_erase`` the log, later entries explain theirs again."""
+        if may_erase:
+            self._known.clear()
         callers, self._unexplained = self._unexplained, []
         return callers

@@ -35,8 +35,10 @@ from shadowq.protocol.commands import (
     Bars,
     ChangeVisibility,
     Command,
+    Configure,
     Delete,
     Entry,
+    EraseHistory,
     Operation,
     Recall,
     Receive,
@@ -50,6 +52,7 @@ from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS, ENTRY_BYTES_MAX, ENTRY_OP
 
 UNIX_STEP_MS = 1_000
 """From this difference on, an entry corrects the offset to Unix time."""
+_ERASING = frozenset({Configure, EraseHistory})
 _CONSUMING = frozenset({Receive, Delete})
 _REFUSED_IF_SEALED = (Send, Receive, Delete, ChangeVisibility, Report, Recall)
 """By the replicas. They would carry out an Accept, for example."""
@@ -261,7 +264,7 @@ class Sequencer:
             self._time_ms,
             sessions,
             operations,
-            self._callers.take(),
+            self._callers.take(may_erase=not _ERASING.isdisjoint(map(type, commands))),
             replication.token.attempt,
             self.unix_offset_ms,
             "" if self.early_acks is None else self._first_node(self.early_acks, seq, requests, operations),

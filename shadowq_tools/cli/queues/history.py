@@ -6,15 +6,15 @@ import argparse
 import json
 import shlex
 from collections.abc import Iterable
+from datetime import timedelta
 from typing import Any, Final, cast
 
 from shadowq.admin import routes
-from shadowq.admin.log import QueueHistory, ReplayLine, ReplayOptions, TraceLine, TraceQuery, UndoQuery
+from shadowq.admin.log import ACCEPT_GAPS, QueueHistory, ReplayLine, ReplayOptions, TraceLine, TraceQuery, UndoQuery
 from shadowq.client.admin import ClusterError
 from shadowq.protocol.ids import is_message_id
 from shadowq.telemetry.logs import printable, time_text
 from shadowq.text.terminal import notify, say
-from shadowq.v1 import FUNCTION
 from shadowq_tools.cli.arguments import REPEATED_PAIR, duration_s, positive_number, print_result, time_ms
 from shadowq_tools.cli.cluster_selection import add_cluster_command, admin_client, choose_cluster
 from shadowq_tools.cli.monitoring.operation_log import add_partial, add_range_command, range_of
@@ -23,7 +23,7 @@ from shadowq_tools.cli.progress import ProgressBar
 LEFT_OUT: Final = {
     "waiting": "are still in the queue (--waiting takes them too)",
     "cancelled": "were cancelled",
-    "returned": "were put back before",
+    "returned": "were put back before (if they were deleted again, --again takes those deletions)",
     "missing": "are no longer in the history",
     "left_out": "were duplicates, or refused",
 }
@@ -86,8 +86,7 @@ def _period(text: str) -> str:
 def _query(options: argparse.Namespace, flags: Iterable[str] = (), **named: object) -> dict[str, str]:
     """Empty values are passed on, and refused: a shell variable that is not set must not match everything."""
     query = {name: str(value) for name, value in named.items() if value is not None}
-    function = getattr(options, "function", None)
-    if pairs := [*(options.attribute or ()), *([] if function is None else [(FUNCTION, function)])]:
+    if pairs := options.attribute:
         query["attributes"] = json.dumps({name: [text for of, text in pairs if of == name] for name, _ in pairs})
     return query | {name: "1" for name in flags if getattr(options, name)}
 
@@ -110,11 +109,11 @@ def _history_text(history: QueueHistory, *, is_erased: bool) -> str:
             f"{queue} {'has had its history erased' if is_erased else 'keeps no history'}. Backups keep what they have."
         )
     start = time_text((history["horizon_ms"] or history["created_ms"]) / 1000)
-    period = "the nodes' default period" if seconds is None else f"{seconds / 86_400:.3g} days"
-    whole = "" if history["horizon_ms"] else ", when it was created"
-    return (
-        f"The history of {queue} is complete since {start}{whole}. It is kept for {period}, if the disk budget allows."
+    period = (
+        "the nodes' default period" if seconds is None else str(timedelta(seconds=seconds)).removesuffix(", 0:00:00")
     )
+    whole = "" if history["horizon_ms"] else ", when it was created"
+    return f"The history of {queue} is complete since {start}{whole}. Its setting is {period}, within the disk budget."
 
 
 # --- trace ---------------------------------------------------------------------------------------------------------
@@ -152,14 +151,19 @@ def _story(line: TraceLine) -> str:
 
 
 def run_undo(options: argparse.Namespace) -> int:
-    named = {name: getattr(options, name) for name in ("queue", "consumer", "body", "group", "rate")}
+    named = {name: getattr(options, name) for name in ("queue", "consumer", "function", "body", "group", "rate")}
     query = _query(options, ("dry_run", "again", "partial"), since_ms=options.since, until_ms=options.until, **named)
     run = _Run()
     try:
         run.follow(admin_client(options).undo(cast("UndoQuery", query)))
     except (KeyboardInterrupt, ClusterError) as error:
         times = f"--since {time_text(options.since / 1000)} --until {time_text(run.start.get('until_ms', 0) / 1000)}"
-        resume = f". To do the rest, run it again with {times}" if run.has_begun and not options.dry_run else ""
+        done = f"; at least {_messages(run.put_back)} came back" * bool(run.put_back)
+        resume = (
+            f"{done}. To do the rest, run it again with {times}"
+            if run.starts and not str(error).endswith(ACCEPT_GAPS) and not options.dry_run
+            else ""
+        )
         raise ClusterError(f"{str(error) or 'interrupted'}{resume}") from error
     count, named_ids = run.last["messages"], run.last["dependent_ids"]
     left_out = run.last.copy()
@@ -177,7 +181,8 @@ def run_undo(options: argparse.Namespace) -> int:
 
 
 def run_replay(options: argparse.Namespace) -> int:
-    chosen = _query(options, ("dry_run", "waiting"), body=options.body, group=options.group, rate=options.rate)
+    named = {name: getattr(options, name) for name in ("function", "body", "group", "rate")}
+    chosen = _query(options, ("dry_run", "waiting"), **named)
     query = cast("ReplayOptions", range_of(options) | chosen | ({"id": options.resume} if options.resume else {}))
     run = _Run()
     try:
@@ -208,7 +213,7 @@ class _Run:
     def __init__(self) -> None:
         self.start: ReplayLine = {"type": "replay"}
         self.last: ReplayLine = {"type": "progress"}
-        self.starts, self.has_begun = 0, False
+        self.starts = self.put_back = 0
 
     def follow(self, lines: Iterable[ReplayLine]) -> None:
         with ProgressBar() as bar:
@@ -218,7 +223,7 @@ class _Run:
                 elif line["type"] == "replay":
                     self.start, self.starts = line | self.start, self.starts + 1
                 else:
-                    self.last, self.has_begun = line, self.has_begun or "--partial" not in line.get("text", "")
+                    self.last, self.put_back = line, max(self.put_back, line.get("messages", 0))
                 if line["type"] == "progress":
                     first, text = self.start.get("from", 0), _messages(line["messages"])
                     total = line["found"] if "found" in line else self.start["to"] - first + 1

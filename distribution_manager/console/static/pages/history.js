@@ -14,14 +14,14 @@ const HISTORY_PAUSE_MS = 10_000;
 const HOUR_MS = 3_600_000;
 const LEFT_OUT = { returned: "Put back before", missing: "No longer in the history" };
 
-const given = (form) => Object.fromEntries([...new FormData(form)].filter(([, value]) => value));
+function given(form) {
+  const { attribute, ...rest } = Object.fromEntries([...new FormData(form)].filter(([, value]) => value));
+  const [name, value] = attribute ? namedValue(attribute) : [];
+  return { ...rest, attributes: name && JSON.stringify({ [name]: [value] }) };
+}
+
 const AttributeField = () => html`
   <${Field} label="Attribute" name="attribute" placeholder="name=value*" pattern="[^=]+=.+" title="name=value" />`;
-
-function withAttributes(query, pairs) {
-  const attributes = Object.fromEntries(pairs.filter(([, value]) => value).map(([name, value]) => [name, [value]]));
-  return Object.keys(attributes).length ? { ...query, attributes: JSON.stringify(attributes) } : query;
-}
 
 // Follows the answer to `query`, if there is one. `lines` has the latest line for each type, message and notice.
 function useStream(method, path, query) {
@@ -52,8 +52,7 @@ export function Trace({ name }) {
   const stories = found.all("message");
   function search(event) {
     event.preventDefault();
-    const { attribute, ...rest } = given(event.target);
-    setQuery(withAttributes({ ...rest, bodies }, attribute ? [namedValue(attribute)] : []));
+    setQuery({ ...given(event.target), bodies });
   }
   const more = found.end?.more ? ", the newest. There are more: narrow the search" : "";
   return html`
@@ -108,17 +107,20 @@ export function History({ queue, changed }) {
 function Undo({ queue, changed }) {
   const [hourAgo] = useState(() => new Date(Date.now() - HOUR_MS).toISOString().slice(0, 19));
   const [query, setQuery] = useState();
+  const [earlier, setEarlier] = useState(0);
   const run = useStream("POST", "undo", query);
   const [found, isReal] = [query?.dry_run && run.end, query && !query.dry_run];
-  useEffect(() => void (isReal && run.end && changed()), [run.end]);
+  useEffect(() => () => isReal && changed(), [isReal, run.busy]);
   function count(event) {
     event.preventDefault();
-    const { since, until, attribute, function: name, ...rest } = given(event.target);
+    const { since, until, ...rest } = given(event.target);
     const times = { since_ms: Date.parse(`${since}Z`), until_ms: until && Date.parse(`${until}Z`) };
-    const pairs = [attribute ? namedValue(attribute) : [], ["function", name]];
-    setQuery(withAttributes({ queue, ...times, ...rest, dry_run: 1 }, pairs));
+    setQuery({ queue, ...times, ...rest, dry_run: 1 });
   }
-  const putBack = () => setQuery({ ...query, until_ms: run.all("replay")[0].until_ms, dry_run: undefined });
+  function putBack() {
+    setEarlier(found.returned);
+    setQuery({ ...query, until_ms: run.all("replay")[0].until_ms, dry_run: undefined });
+  }
   const moment = { type: "datetime-local", step: 1 };
   return html`
     <${Dialog} title="Undo deletes in ${queue}">
@@ -133,9 +135,10 @@ function Undo({ queue, changed }) {
             <${AttributeField} />
             <${Field} label="Messages per second" name="rate" type="number" min="1" placeholder="No limit" />
             <${Field} label="If history is missing" name="partial" options=${[["", "Stop"], [1, "Do the rest"]]} />
+            <${Field} label="Deleted again after an undo" name="again" options=${[["", "Leave out"], [1, "Put back"]]} />
           </div>
         </fieldset>
-        <${Outcome} run=${run} isReal=${isReal} />
+        <${Outcome} run=${run} isReal=${isReal} earlier=${earlier} />
         <div class="row end">
           <${Button} onClick=${closeDialog}>${isReal && run.busy ? "Stop" : "Close"}<//>
           ${!isReal && html`<button class=${found ? "" : "primary"} aria-disabled=${run.busy}>Count</button>`}
@@ -147,8 +150,11 @@ function Undo({ queue, changed }) {
     <//>`;
 }
 
-function Outcome({ run, isReal }) {
-  const { end } = run;
+// A manager that resumes an undo counts its first part as returned. Only `earlier` had returned before the undo began.
+function Outcome({ run, isReal, earlier }) {
+  const end = run.end && isReal
+    ? { ...run.end, messages: run.end.messages + run.end.returned - earlier, returned: earlier }
+    : run.end;
   const [progress] = run.all("progress");
   const underWay = isReal ? `Putting back… ${number(progress?.messages ?? 0)} so far` : "Counting…";
   const done = end && `${isReal ? "Put back" : "To put back"}: ${counted(end.messages, "message")}.`;

@@ -12,7 +12,7 @@ from distribution_manager.admin.operation_log import batches
 from distribution_manager.admin.operation_log.log_api import Lines, Range
 from distribution_manager.admin.operation_log.log_reader import LoggedEntry
 from distribution_manager.admin.operation_log.replay import _Replay
-from shadowq.protocol.browsing import Filter
+from distribution_manager.admin.operation_log.selection import Wanted
 from shadowq.protocol.commands import Content, Entry, Operation, Refusal, Send, Session
 from shadowq.protocol.errors import RejectedError
 from tests.unit.distribution_manager.memory_manager import start_memory_manager
@@ -40,7 +40,7 @@ async def test_refused_messages_are_not_counted_as_replayed(monkeypatch) -> None
 
     async def replay() -> None:
         sending = batches.Batches(partial(manager.queues.accept, target, "replay/" + "0" * 16))
-        await _Replay(manager.queues, source, out, sending, Filter()).run(log, Range(5, 7, math.inf, 1, 7, 0))
+        await _Replay(manager.queues, source, out, sending, Wanted()).run(log, Range(5, 7, math.inf, 1, 7, 0))
 
     manager.refusal = Refusal.NO_ROOM
     with pytest.raises(RejectedError, match="nearly full"):
