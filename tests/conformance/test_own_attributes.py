@@ -22,6 +22,7 @@ OWN = {
     "AllowedRegions": ("ap-southeast-1,eu-west-1,us-east-1", "eu-west-1,us-east-1"),
     "PreferredPrimaryRegion": ("eu-west-1", "us-east-1"),
     "Failback": ("true", "false"),
+    "HistorySeconds": ("86400", "0"),
     "PromotionMessageRate": ("300", "0"),
     "PromotionAckLatencyMs": ("150", "0"),
     "PromotionCpuPercent": ("60", "0"),

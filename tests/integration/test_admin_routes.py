@@ -25,6 +25,7 @@ from tests.releases import REPOSITORY, load_releases, python_of, unpack
 pytestmark = pytest.mark.cluster
 
 OPERATE = {
+    "undo",
     "promote",
     "shards",
     "drain",

@@ -47,6 +47,7 @@ def test_the_role_look_neither_changes_anything_nor_sees_bodies() -> None:
 def test_the_console_is_served_exactly_the_routes_that_its_pages_use() -> None:
     calls = re.findall(r'(?<![.\w])(get|getLines|useLive|post)\("([^"]+)"', SCRIPTS)
     used = {("POST" if function == "post" else "GET", f"/admin/{path}") for function, path in calls}
+    used |= {(method, f"/admin/{path}") for method, path in re.findall(r'useStream\("(\w+)", "(\w+)"', SCRIPTS)}
     used.add(("POST", "/admin/evacuate"))  # chosen in a form
     assert used == {(route.method, route.path) for route in ALL if route.console}
 
