@@ -209,13 +209,14 @@ class TopicService:
         fields = {**given, **await self._fallback_consent(topic, given, asker)}
         if given.get("replay_policy"):
             await self._check_replay(topic, given["replay_policy"])
-            if known.is_live and not replay_range_ms(given["replay_policy"])[1]:  # It stays live all the time.
-                fields |= {"replay_status": IN_PROGRESS, "replay_version": topic.version}
 
         def change(attributes: Attributes) -> None:
             before = subscription_in(attributes, subscription_id)
             if not before.replay_id or before.replay_id != given.get("replay_id"):  # A retry begins no second replay.
-                _put(attributes, replace(before, **fields))
+                after = replace(before, **fields)
+                begun = replace(after, replay_status=IN_PROGRESS, replay_version=topic.version)
+                stays_live = given.get("replay_policy") and before == known and known.is_live and begun.is_live
+                _put(attributes, begun if stays_live else after)
 
         await self._edit(topic, change, asker[0])
         await self._queues.renew_consent(topic.name, [given.get("fallback", "")])

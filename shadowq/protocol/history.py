@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import enum
 import json
+import re
 from collections.abc import Sequence
 from functools import lru_cache
 
@@ -116,8 +117,12 @@ def contents_in(command: Command) -> Sequence[Content]:
 
 @lru_cache(maxsize=SEARCHES_CACHED_MAX)
 def spellings(text: str) -> frozenset[str]:
-    """A body that is JSON may have the text with escapes."""
-    return frozenset((text, json.dumps(text)[1:-1], json.dumps(text, ensure_ascii=False)[1:-1]))
+    """A body may have the text as JSON, with the escapes of common languages, and that again in an SNS envelope."""
+    plain, escaped = json.dumps(text, ensure_ascii=False)[1:-1], json.dumps(text)[1:-1]
+    of_go = re.sub("[<>&]", lambda found: f"\\u{ord(found[0]):04x}", plain)
+    of_dotnet = re.sub(r"(?<=\\u)[0-9a-f]{4}", lambda found: found[0].upper(), escaped)
+    once = {text, plain, escaped, escaped.replace("/", "\\/"), of_go, of_dotnet}
+    return frozenset(once | {json.dumps(one, ensure_ascii=False)[1:-1] for one in once})
 
 
 def is_wanted(content: Content, wanted: Filter) -> bool:

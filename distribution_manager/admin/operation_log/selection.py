@@ -109,12 +109,18 @@ def _offered(logged: LoggedEntry, index: int) -> Iterator[tuple[bool | None, Ide
 
 
 def with_due_time(arrival: Arrival, arrived_ms: int, now_ms: int, queue_delay_ms: int) -> Content:
-    """Return its content, which then waits until the time at which it was due at first, and asks for nothing else."""
+    """Return its content, which keeps its priority and waits until the time at which it was due at first.
+
+    A unique key becomes one that no other message has. Without any, Celery would take the task for a redriven one.
+    """
     content, options = arrival.content, arrival.content.task or NO_OPTIONS
     delay_ms = max(options.delay_ms, queue_delay_ms if content.delay_ms is None else content.delay_ms)
     due_ms = max(arrived_ms + delay_ms, options.delay_until_unix_ms)
     is_held = due_ms > now_ms and due_ms > arrived_ms and not (arrival.carried and arrival.carried.source)
     kept = replace(NO_OPTIONS, priority=options.priority, delay_until_unix_ms=due_ms if is_held else 0)
+    keys = [value for name, _, value in unpack_attributes(content.attributes) if name == "shadowq.unique-key"]
+    if keys and not str(keys[0]).startswith(EXCLUSIVE_KEY_PREFIX):
+        kept = replace(kept, unique_key=f"{message_id(*arrival.identity)} {arrival.number} {now_ms}")
     return replace(content, task=None if kept == NO_OPTIONS else kept)
 
 
@@ -179,7 +185,8 @@ class Courses:
     _marks: Marks = field(default_factory=Marks)
     _purges: list[tuple[int, MessageState]] = field(default_factory=list)
     _waiting: int = 0
-    _held_by_consumer: Marks = field(default_factory=Marks)
+    _deliveries: Marks = field(default_factory=Marks)
+    """This has the last delivery of each message to the wanted consumer."""
 
     def of(self, key: int) -> int:
         course, later = self._marks[key], bisect_right(self._purges, (key, MessageState.PURGED))
@@ -226,17 +233,24 @@ class Courses:
         for index, operation in enumerate(logged.entry.operations):
             command, outcome = operation.command, logged.outcomes.get(index)
             if isinstance(command, commands.Receive) and isinstance(outcome, Given):
-                for key, _, _ in outcome.messages:
-                    self._held_by_consumer[key] = self.wanted.names(command.consumer)
+                for key, delivery, _ in outcome.messages if self.wanted.names(command.consumer) else ():
+                    self._deliveries[key] = _mark_of(delivery)
 
     def _may_be_by_consumer(self, logged: LoggedEntry, key: int, holder: str, delete: Operation | None) -> bool:
         """If the reading lacks the message's arrival, it may lack its receive too."""
-        if not self.wanted.consumer or self._held_by_consumer[key] or self._marks[key] == MessageState.UNKNOWN:
+        if not self.wanted.consumer or self._marks[key] == MessageState.UNKNOWN:
             return True
-        is_named = self.wanted.names(holder, logged.caller_of(delete) if delete else "")
-        if not is_named and delete is not None and delete.caller and delete.caller not in logged.callers:
+        if delete is None or not isinstance(delete.command, commands.Delete):
+            return self.wanted.names(holder)
+        has_its_handle = self._deliveries[key] == _mark_of(dict(delete.command.handles)[key])
+        is_named = has_its_handle or self.wanted.names(logged.caller_of(delete))
+        if not is_named and delete.caller and delete.caller not in logged.callers:
             self.missing += 1
         return is_named
+
+
+def _mark_of(delivery: int) -> int:
+    return delivery % 255 + 1
 
 
 class Returned:
@@ -309,20 +323,13 @@ class Undoing:
         if carried is not None and carried.source and (carried.copy or not carried.redriven):
             return OutboxMessage(arrival.key, arrival.identity, arrival.content, now_ms, "", carried.source)
         if (asked := arrival.content.task) is not None:
+            kept = content.task or NO_OPTIONS
             task = replace(
                 asked.lasting(),
-                delay_until_unix_ms=(content.task or NO_OPTIONS).delay_until_unix_ms,
+                delay_until_unix_ms=kept.delay_until_unix_ms,
                 expires_unix_ms=asked.expires_unix_ms,
-                unique_key=_unique_key(arrival, asked.unique_key),
+                unique_key=asked.unique_key if asked.unique_key.startswith(EXCLUSIVE_KEY_PREFIX) else kept.unique_key,
                 after=self._parents(arrival.content),
             )
             content = replace(content, task=task)
         return OutboxMessage(arrival.key, arrival.identity, content, now_ms, "")
-
-
-def _unique_key(arrival: Arrival, key: str) -> str:
-    """No other message has the new key. Without any, Celery would take the task for a redriven one, and may skip it."""
-    if key.startswith(EXCLUSIVE_KEY_PREFIX):
-        return key
-    has_had_one = key or any(one[0] == "shadowq.unique-key" for one in unpack_attributes(arrival.content.attributes))
-    return f"undo {message_id(*arrival.identity)} {arrival.key}" if has_had_one else ""

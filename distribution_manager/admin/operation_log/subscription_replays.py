@@ -24,7 +24,6 @@ from distribution_manager.admin.operation_log.selection import arrivals
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.queue_config import history_attributes as policies
 from distribution_manager.core.queue_config.topic_attributes import Subscription, subscriptions_of
-from distribution_manager.service.errors import NoSuchQueueError
 from distribution_manager.service.publishing import is_shut_out
 from distribution_manager.service.queue_service import QueueService
 from shadowq.net.peer_http import Asks
@@ -151,10 +150,8 @@ class _Replay:
             raise _EndedError
         topic = max(topic, self._topic, key=lambda one: one.version)
         one, target = self._own(topic), await queues.find_queue(name)
-        if target is None:
-            raise NoSuchQueueError(name)
-        if topic.name in target.closed_to or is_shut_out(queues, topic.name, name, one.consent):
-            raise _FailedError("the queue does not allow the topic")
+        if target is None or topic.name in target.closed_to or is_shut_out(queues, topic.name, name, one.consent):
+            raise _FailedError("the queue does not exist, or does not allow the topic")
         if policies.ARCHIVE not in topic.attributes:
             raise _FailedError("the topic has no ArchivePolicy any more")
         return target

@@ -2,8 +2,22 @@
 
 from __future__ import annotations
 
+import json
+from types import SimpleNamespace
+
+import pytest
+
 from distribution_manager.admin.operation_log.log_reader import LoggedEntry
-from distribution_manager.admin.operation_log.selection import Courses, MessageState, Returned, Wanted
+from distribution_manager.admin.operation_log.selection import (
+    Arrival,
+    Courses,
+    MessageState,
+    Returned,
+    Wanted,
+    with_due_time,
+)
+from distribution_manager.frontends.sqs.task_forms import is_redriven
+from shadowq.protocol.browsing import Filter
 from shadowq.protocol.commands import (
     Caller,
     Content,
@@ -13,11 +27,16 @@ from shadowq.protocol.commands import (
     Operation,
     OutboxMessage,
     Reached,
+    Receive,
     Refusal,
+    Send,
     Session,
     Undo,
+    encode,
 )
 from shadowq.protocol.history import OF_ENTRY, Fate, Happened
+from shadowq.protocol.log_pages import Given
+from shadowq.protocol.tasks import TaskOptions
 
 CALLERS = {1: Caller(1, "BAD", "here"), 2: Caller(2, "GOOD", "here")}
 BAD, GOOD, FORGOTTEN = 1, 2, 3
@@ -56,3 +75,29 @@ def test_a_restored_queue_knows_the_undos_of_its_origin():
     returned = Returned()
     returned.read("00000000000000bb/0", entry((0, undo), outcomes={0: Reached(1, 1)}))
     assert [returned.of(f"00000000000000bb/{number}")[5] for number in (0, 1)] == [False, True]
+
+
+def test_a_late_delete_belongs_to_the_worker_that_got_its_handle():
+    receives = [
+        entry((GOOD, Receive(1, consumer=name)), outcomes={0: Given([(5, delivery, (1, 5, 0))])})
+        for delivery, name in ((1, "GOOD@host/BAD"), (2, "GOOD@host/other"))
+    ]
+    for delivery, state in (1, MessageState.DELETED), (2, MessageState.ENDED):
+        assert read_for_bad(ARRIVAL, *receives, entry((GOOD, Delete([(5, delivery)])), events=DELETION)) == (state, 0)
+
+
+@pytest.mark.parametrize(
+    "written", ["Müller & a/b", "M\\u00fcller & a\\/b", "Müller \\u0026 a/b", "M\\u00FCller & a/b"]
+)
+def test_a_text_is_found_behind_the_escapes_of_json(written):
+    for body in f'"{written}"', json.dumps({"Message": f'"{written}"'}, ensure_ascii=False):
+        assert Wanted(filter=Filter(body="Müller & a/b")).takes(Content(body))
+        assert not Wanted(filter=Filter(body="Möller & a/b")).takes(Content(body))
+
+
+def test_a_replayed_task_does_not_look_redriven():
+    content = Content("a", encode([("shadowq.unique-key", "String", "id")]), task=TaskOptions(1, unique_key="id"))
+    arrival = Arrival(7, 5, (1, 5, 0), content, None, Send([content]))
+    first, second = (with_due_time(arrival, 0, now_ms, 0) for now_ms in (1, 2))
+    assert not is_redriven(SimpleNamespace(content=first))
+    assert len({content.task.unique_key, first.task.unique_key, second.task.unique_key}) == 3
