@@ -10,7 +10,7 @@ from unittest.mock import patch
 
 from msgspec.structs import asdict, replace
 
-from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, Row, ShardWrite, Store, StoreIdentity
+from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, Row, ShardWrite, StoreIdentity
 from shadow_nodes.storage.chunks import by_kind, in_chunks
 from shadow_nodes.storage.data_directory import DirectoryLock
 from shadow_nodes.storage.database import sqlite_files, transaction
@@ -30,8 +30,6 @@ class OldStore(LogInDatabaseStore):
     def __init__(self, path_dir: Path | str, lock: DirectoryLock | None = None) -> None:
         with patch.object(sqlite_files, "FORMAT_VERSION", self.format_version):
             super().__init__(path_dir, lock)
-
-    log_sizes = Store.log_sizes
 
     def write(self, writes: list[ShardWrite], identity: StoreIdentity | None = None) -> None:
         logs: dict[str, list[Span]] = {}

@@ -551,7 +551,7 @@ class NodeCore:
     def log_for(self, shard: ShardKey, after_seq: int) -> list[LogEntry] | None:
         """Committed entries for another node's Pull. []: there are no more. None: that node needs a snapshot."""
         replica = self.replicas.get(shard)
-        if replica is not None and replica.retained.needed_after is not None:
+        if replica is not None and replica.retained.needed_after is not None and not replica.retained.is_far(after_seq):
             self.copies.keep_log(shard, after_seq)
         return None if replica is None else committed_log(replica, after_seq)
 

@@ -189,7 +189,7 @@ def test_a_lone_replica_that_missed_an_erasure_gives_no_body(tmp_path):
             assert "secret" not in printed
         assert "sent by" in you.fails("trace", "found")
         assert "these cannot be read now: orders" in you.says("trace", "found", "--partial")
-        assert "quorum" in you.fails("replay", "orders", "--into", "elsewhere")
+        assert "queue orders" in you.fails("replay", "orders", "--into", "elsewhere")
 
 
 def test_a_subscribers_replay_outlasts_the_owner_of_its_topic(tmp_path):

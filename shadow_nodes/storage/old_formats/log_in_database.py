@@ -16,7 +16,7 @@ from itertools import pairwise
 from typing import Any, NamedTuple
 from zlib import crc32
 
-from shadow_nodes.core.store_interface import DAMAGED, LogEntry, Row
+from shadow_nodes.core.store_interface import DAMAGED, LogEntry, Row, Store
 from shadow_nodes.storage.database.sqlite import SqliteDatabase
 from shadow_nodes.storage.database.tables import StoredShard, intact, unseal
 from shadowq.protocol.commands import ShardKey
@@ -54,6 +54,7 @@ class LogInDatabaseStore(SqliteDatabase):
     """It has the methods of a Store that copying and salvaging use."""
 
     format_version = 2
+    log_sizes = Store.log_sizes
 
     def _load(self) -> None:
         super()._load()

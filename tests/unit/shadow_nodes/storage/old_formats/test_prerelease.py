@@ -16,6 +16,7 @@ import pytest
 from distribution_manager.admin.operation_log.log_reader import LoggedEntry
 from distribution_manager.admin.operation_log.log_records import records
 from shadow_nodes.core.async_losses import Losses
+from shadow_nodes.core.history import read_page
 from shadow_nodes.core.replica import Replica
 from shadow_nodes.core.store_interface import Store
 from shadow_nodes.storage.data_directory import DATABASE, WAL
@@ -120,7 +121,7 @@ def write(tree: Path, data: Path, histories: int) -> Written:
 
 
 def contents(replica: Replica) -> dict[str, Any]:
-    state, page = replica.machine._state, replica.retained.read_page(0, None, replica.durable_seq)
+    state, page = replica.machine._state, read_page(replica, 0, None, 0)
     outcomes, logged = dict(page.outcomes), []
     for entry in map(decode_entry, page.entries):
         (record,) = records(LoggedEntry(entry, dict(outcomes.get(entry.seq, ())), {}), fifo=False, bodies=False)
