@@ -15,13 +15,6 @@ UNDO_MUTATIONS = (
         "undo",
     ),
     Mutation(
-        "undo: a refused one counts as done",
-        f"{_HISTORY}/selection.py",
-        " and isinstance(outcome, commands.Reached):",
-        ":",
-        "undo",
-    ),
-    Mutation(
         "undo: it reads no sends from before its range",
         f"{_HISTORY}/undo.py",
         "extent = await reader.extent(since_ms=max(1, wanted.since_ms - CLOCKS_APART_MS_MAX))",

@@ -1,7 +1,7 @@
 """Operators who undo deletes and replay queues while faults happen, and the check of what comes back.
 
 Model: the coroutines of production run here on virtual time, in a manager's process, and die with it. Several operators
-make the same undo and the same replay at once. When the faults have ended, each is made once more, to its end.
+undo overlapping parts of one range, and make one replay. When the faults have ended, each is made once more, in full.
 The check applies the committed log to a machine of its own and watches messages come and go, so it needs no events.
 """
 
@@ -36,6 +36,7 @@ from shadowq.protocol.log_pages import encode_page
 from shadowq.protocol.prerelease import sent_id
 from shadowq.protocol.versions import NEWEST
 from tests.cluster.loop import MS, SECOND
+from tests.simulation.bounds import bounds
 from tests.simulation.clients import Client
 from tests.simulation.plan import make_plan
 from tests.simulation.world import World
@@ -236,7 +237,10 @@ class UndoingWorld(World):
 
     async def _undo(self, queue, call):
         undo = _Undo(call, queue, {queue.home: call.reader(queue)}, call, accepts_gaps=False)
-        await undo.run({queue.home: await undo.plan(queue.home, self._wanted)}, 0, dry_run=False)
+        since_ms, until_ms = self._wanted[:2]
+        part = sorted(self.random.randint(since_ms, until_ms) for _ in range(2))
+        wanted = Wanted(*part) if self.working else self._wanted
+        await undo.run({queue.home: await undo.plan(queue.home, wanted)}, 0, dry_run=False)
 
     async def _replay(self, target, queue, call):
         last_seq, sending = self._last_seqs[queue.name], batches.Batches(partial(call.accept, target, "replay/1"))
@@ -248,6 +252,11 @@ class UndoingWorld(World):
         return f"these have not ended: {waiting}" if waiting else super()._why_not()
 
     def _check_history(self):
+        """The check's machine needs the run's limits, such as its deduplication window."""
+        with bounds(self.plan.bounds):
+            return self._findings()
+
+    def _findings(self):
         queues, findings = {queue.name: queue for queue in self.metadata().values()}, []
         for name, last_seq in self._last_seqs.items():
             came, first_seqs, left_ms, unseen = self._comings_and_goings(queues[name].home)

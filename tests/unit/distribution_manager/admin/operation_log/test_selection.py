@@ -29,6 +29,7 @@ from shadowq.protocol.commands import (
     Reached,
     Receive,
     Refusal,
+    Refused,
     Send,
     Session,
     Undo,
@@ -101,3 +102,9 @@ def test_a_replayed_task_does_not_look_redriven():
     first, second = (with_due_time(arrival, 0, now_ms, 0) for now_ms in (1, 2))
     assert not is_redriven(SimpleNamespace(content=first))
     assert len({content.task.unique_key, first.task.unique_key, second.task.unique_key}) == 3
+
+
+def test_a_refused_undo_has_brought_nothing_back():
+    undo, returned = Undo("00/0", [OutboxMessage(5, (1, 5, 0), Content("a"), 0, "")]), Returned()
+    returned.read("00/0", entry((0, undo), outcomes={0: Refused(Refusal.OUTDATED)}))
+    assert not returned.of("00/0")[5]
