@@ -97,7 +97,7 @@ class Verdicts:
             self._commits_us.pop(key, None)
             self._served_us.pop(key, None)
             return
-        cause = verdict.reason, self._leading_epochs(shard)
+        cause = verdict.reason, self._leading_epochs(shard), self._lives(shard)
         if self._causes.get(key) != cause:  # an earlier commit says nothing of the next outage
             self._causes[key] = cause
             self._served_us.pop(key, None)
@@ -111,6 +111,12 @@ class Verdicts:
     def _leading_epochs(self, shard: str) -> list[int]:
         leaders = (manager.core.ownership.leader(shard) for manager in self._world.manager_list if manager.alive)
         return [leader.record.epoch for leader in leaders if leader]
+
+    def _lives(self, shard: str) -> list[tuple[int, bool]]:
+        """A replica that crashes again is a new cause, although the verdict's reason stays the same."""
+        record = self._world.records().get(shard)
+        nodes = [self._world.nodes[replica.node] for replica in record.replicas] if record else []
+        return [(node.life_number, node.alive) for node in nodes]
 
     def unsettled(self) -> str:
         """Once all faults have ended, "unknown" is no answer."""
