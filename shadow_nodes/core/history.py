@@ -8,16 +8,16 @@ Invariant: nothing is read from here that was erased, or belongs to a queue with
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import batched
 
 from msgspec.structs import replace
 
-from shadow_nodes.core.logged_outcomes import chunks_of, first_happened, outcomes_between
+from shadow_nodes.core.logged_outcomes import chunks_of, first_happened, outcomes_between, without_arrivals
 from shadow_nodes.core.replica import Replica
 from shadow_nodes.core.replica_checkpoints import expire_log
 from shadow_nodes.core.retained_log import checked_entry
 from shadowq.protocol import versions
 from shadowq.protocol.commands import encode
-from shadowq.protocol.copies import LogEntry
 from shadowq.protocol.history import ERASED, Earlier, Search, contents_in, has_text, spellings
 from shadowq.protocol.limits import KIB, MIB
 from shadowq.protocol.log_pages import LogPage
@@ -25,10 +25,14 @@ from shadowq.protocol.node_messages import Position
 
 CATCH_UP_MS = 60_000
 """The log of a queue without history stays for this long, so that a replica that lags needs no snapshot."""
-SEARCHED_ENTRIES_MAX = 256
-STEP_ENTRIES_MAX, STEP_BYTES_MAX = 64, 128 * KIB
+SPAN_ENTRIES_MIN, SPAN_ENTRIES_MAX = 32, 1_024
+"""A search takes the outcomes of so many entries at once. It adapts the number to STEP_BYTES_MAX."""
+STEP_ENTRIES_MAX, STEP_BYTES_MAX = 32, 128 * KIB
 """A search reads so much of the log before the node does other work. That takes about half a millisecond."""
 EARLIER_ENTRIES_MAX, EARLIER_BYTES_MAX = 4_096, MIB
+
+SearchStep = tuple[list[int], int]
+"""A step has its finds, newest first, and the seq at which a search would go on, or 0 at the end."""
 
 
 def period_ms(replica: Replica, default_ms: int) -> int:
@@ -87,34 +91,46 @@ def expire(replica: Replica, before_ms: int) -> None:
     expire_log(replica, max(seq if seq > replica.log.start.seq else 0, erased_seq(replica)))
 
 
-def search(replica: Replica, asked: Search) -> Iterator[tuple[list[int], int]]:
-    """Each step reads a little. It yields its finds, and the seq at which a search would go on, or 0 at the end."""
-    log, retained = replica.log, replica.retained
+def search(replica: Replica, asked: Search) -> Iterator[SearchStep]:
+    """Each step reads a little. The steps end early if the replica's log is replaced between two of them."""
+    log, steps = replica.log, _search(replica, asked)
+    while replica.log is log and not replica.installing and (step := next(steps, None)):
+        yield step
+
+
+def _search(replica: Replica, asked: Search) -> Iterator[SearchStep]:
+    retained = replica.retained
     up_to_seq = min(asked.up_to_seq or replica.durable_seq, replica.durable_seq)
     first_seq = retained.seq_before(asked.since_ms, up_to_seq) if asked.since_ms else 0
+    span = SPAN_ENTRIES_MIN
+    while (seq := max(first_seq, _start_seq(replica), up_to_seq - span)) < up_to_seq:
+        chunks = retained.chunks(seq, up_to_seq)
+        if not asked.needles:
+            yield from _with_text(replica, chunks, asked, seq, up_to_seq)
+        yield _with_needles(chunks, asked.needles, seq, up_to_seq)[::-1], (up_to_seq := seq)
+        is_light = sum(map(len, chunks)) <= STEP_BYTES_MAX
+        span = min(2 * span, SPAN_ENTRIES_MAX) if is_light else max(span // 2, SPAN_ENTRIES_MIN)
+    yield [], 0
+
+
+def _with_text(
+    replica: Replica, chunks: list[bytes], asked: Search, after_seq: int, up_to_seq: int
+) -> Iterator[SearchStep]:
+    """Search one span. Most entries only deliver or delete, and are not read."""
+    seqs = set(range(after_seq + 1, up_to_seq + 1))
     texts = [one.encode() for one in spellings(asked.filter.body or next(iter(asked.filter.attributes), ""))]
-    while replica.log is log and not replica.installing:
-        if (seq := max(first_seq, _start_seq(replica), up_to_seq - SEARCHED_ENTRIES_MAX)) >= up_to_seq:
-            yield [], 0
-            return
-        after_seq, found = seq, list[int]()
-        if asked.needles:
-            found = _with_needles(retained.chunks(seq, up_to_seq), asked.needles, seq, up_to_seq)
-        while not asked.needles and replica.log is log and (entries := _step(replica, seq, up_to_seq)):
-            seq = entries[-1].seq
+    for chunk in chunks:
+        seqs -= without_arrivals(chunk)
+        yield [], up_to_seq
+    for batch in batched(sorted(seqs, reverse=True), STEP_ENTRIES_MAX, strict=False):
+        found, seq = set[int](), 0
+        while (seq := max(seq, _start_seq(replica))) < batch[0]:
+            entries = replica.store.read_entries(replica.shard, {one for one in batch if one > seq}, STEP_BYTES_MAX)
             candidates = {one.seq: one.data for text in texts for one in entries if text in one.data}
-            found += sorted(seq for seq, data in candidates.items() if _brings(data, asked))
-            yield [], up_to_seq
-        up_to_seq = after_seq
-        yield found[::-1], up_to_seq
-        if not up_to_seq:
-            return
-
-
-def _step(replica: Replica, after_seq: int, up_to_seq: int) -> list[LogEntry]:
-    return replica.store.read_log(
-        replica.shard, after_seq, min(up_to_seq, after_seq + STEP_ENTRIES_MAX), STEP_BYTES_MAX
-    )
+            found.update(at for at, data in candidates.items() if _brings(data, asked))
+            if (seq := entries[-1].seq if entries else batch[0]) < batch[0]:
+                yield [], up_to_seq
+        yield sorted(found, reverse=True), (up_to_seq := batch[-1] - 1)
 
 
 def _with_needles(chunks: list[bytes], needles: list[bytes], after_seq: int, up_to_seq: int) -> list[int]:

@@ -8,6 +8,7 @@ Invariant: no chunk has entries from both sides of a checkpoint, so log and outc
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import lru_cache
 
 import msgspec
 
@@ -26,7 +27,7 @@ from shadowq.protocol.commands import (
     Result,
     Statuses,
 )
-from shadowq.protocol.history import OF_ENTRY, Happened
+from shadowq.protocol.history import NO_IDENTITY, OF_ENTRY, Fate, Happened
 from shadowq.protocol.limits import KIB
 from shadowq.protocol.log_pages import EntryOutcomes, Given, OperationOutcome
 
@@ -34,12 +35,17 @@ OUTCOME_CHUNK_BYTES = 32 * KIB
 """A chunk can only be decoded as a whole, which takes about a millisecond."""
 OUTCOME_BYTES_MAX = 512 * KIB
 """A shard with this many bytes of outcomes is checkpointed, which frees their memory."""
+CHUNKS_CACHED_MAX = 4
+"""Consecutive steps of a search meet the same chunk."""
+ARRIVAL = msgspec.msgpack.encode((Fate.ARRIVED, 0, NO_IDENTITY, ""))[:2]
+"""Each event of an arrival begins with these bytes."""
 
 Chunk = tuple[int, bytes]
 """(seq of its last entry, msgpack list of EntryOutcomes)."""
 
 _encoder = msgspec.msgpack.Encoder()
 _decode = msgspec.msgpack.Decoder(list[EntryOutcomes]).decode
+_decode_shallowly = msgspec.msgpack.Decoder(list[tuple[int, list[tuple[int, msgspec.Raw]]]]).decode
 
 
 class Outcomes:
@@ -131,6 +137,13 @@ def first_happened(chunks: Iterable[bytes], after_seq: int) -> Happened | None:
             if seq > after_seq:
                 return outcomes[0][1] if isinstance(outcomes[0][1], Happened) else None
     return None
+
+
+@lru_cache(maxsize=CHUNKS_CACHED_MAX)
+def without_arrivals(chunk: bytes) -> frozenset[int]:
+    """Return the seqs of entries whose events show that they brought no message. Raises msgspec.MsgspecError."""
+    firsts = ((seq, *outcomes[0]) for seq, outcomes in _decode_shallowly(chunk))
+    return frozenset(seq for seq, index, data in firsts if index == OF_ENTRY and ARRIVAL not in bytes(data))
 
 
 def _compact(result: Result) -> OperationOutcome:

@@ -210,6 +210,10 @@ class Store(Protocol):
     def read_log(self, shard: ShardKey, after_seq: int, up_to_seq: int, limit_bytes: int) -> list[LogEntry]:
         """Entries with after_seq < seq <= up_to_seq, in order, up to about limit_bytes; at least one if any exists."""
 
+    def read_entries(self, shard: ShardKey, seqs: Collection[int], limit_bytes: int) -> list[LogEntry]:
+        """As ``read_log``, for one or more entries that lie near each other."""
+        return [one for one in self.read_log(shard, min(seqs) - 1, max(seqs), limit_bytes) if one.seq in seqs]
+
     def damaged_entry(self, shard: ShardKey, seq: int) -> DamagedCopy | None:
         """Return what is left of an entry that reads as DAMAGED, or None if the store cannot say more."""
         return None

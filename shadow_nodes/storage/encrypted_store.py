@@ -145,7 +145,12 @@ class EncryptedStore:
     # --- reading ---------------------------------------------------------------------------------------------------
 
     def read_log(self, shard: ShardKey, after_seq: int, up_to_seq: int, limit_bytes: int) -> list[LogEntry]:
-        entries = self.store.read_log(shard, after_seq, up_to_seq, limit_bytes)
+        return self._opened_entries(shard, self.store.read_log(shard, after_seq, up_to_seq, limit_bytes))
+
+    def read_entries(self, shard: ShardKey, seqs: Collection[int], limit_bytes: int) -> list[LogEntry]:
+        return self._opened_entries(shard, self.store.read_entries(shard, seqs, limit_bytes))
+
+    def _opened_entries(self, shard: ShardKey, entries: list[LogEntry]) -> list[LogEntry]:
         return [replace(one, data=open_entry(self.cipher, one.data, *_places(shard, one.seq))) for one in entries]
 
     def damaged_entry(self, shard: ShardKey, seq: int) -> DamagedCopy | None:

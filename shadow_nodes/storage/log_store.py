@@ -22,9 +22,9 @@ from __future__ import annotations
 import enum
 import threading
 from bisect import bisect_left
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import ExitStack, closing, suppress
-from functools import reduce
+from functools import partial, reduce
 from itertools import accumulate, chain, compress, islice
 from pathlib import Path
 from typing import NamedTuple
@@ -581,22 +581,32 @@ class LogStore(Store):
         return [shard.record for shard in self._shards.values()]
 
     def read_log(self, shard: ShardKey, after_seq: int, up_to_seq: int, limit_bytes: int) -> list[LogEntry]:
+        return self._read_checked(partial(self._read_log, shard, after_seq, up_to_seq, limit_bytes))
+
+    def read_entries(self, shard: ShardKey, seqs: Collection[int], limit_bytes: int) -> list[LogEntry]:
+        return self._read_checked(partial(self._read_log, shard, min(seqs) - 1, max(seqs), limit_bytes, seqs))
+
+    def _read_checked(self, read: Callable[[], list[LogEntry]]) -> list[LogEntry]:
         self._database.check_usable()
         with suppress(OSError, IndexError):
-            entries = self._read_log(shard, after_seq, up_to_seq, limit_bytes)
+            entries = read()
             if not any(entry.data in NOT_INTACT for entry in entries):
                 return entries
         # a write may have cut or trimmed these entries meanwhile: read again while no write is in progress
         with self._lock, self._database.guarding("reading the log"):
-            return self._read_log(shard, after_seq, up_to_seq, limit_bytes)
+            return read()
 
-    def _read_log(self, key: ShardKey, after_seq: int, up_to_seq: int, limit_bytes: int) -> list[LogEntry]:
+    def _read_log(
+        self, key: ShardKey, after_seq: int, up_to_seq: int, limit_bytes: int, only: Collection[int] | None = None
+    ) -> list[LogEntry]:
         shard = self._shards.get(key)
         entries: list[LogEntry] = []
         if shard is None:
             return entries
         size_bytes = 0
         for position, place in shard.places.entries(max(after_seq, shard.record.log_start.seq), up_to_seq):
+            if only is not None and position.seq not in only:
+                continue
             data = self._log.read(place)
             entries.append(LogEntry(position.epoch, position.seq, data, position.attempt))
             size_bytes += len(data)

@@ -77,7 +77,12 @@ class CheckedStore:
         return DamagedIndexError(shard, error)
 
     def read_log(self, shard: ShardKey, after_seq: int, up_to_seq: int, limit_bytes: int) -> list[LogEntry]:
-        entries = self.store.read_log(shard, after_seq, up_to_seq, limit_bytes)
+        return self._intact_entries(shard, self.store.read_log(shard, after_seq, up_to_seq, limit_bytes))
+
+    def read_entries(self, shard: ShardKey, seqs: Collection[int], limit_bytes: int) -> list[LogEntry]:
+        return self._intact_entries(shard, self.store.read_entries(shard, seqs, limit_bytes))
+
+    def _intact_entries(self, shard: ShardKey, entries: list[LogEntry]) -> list[LogEntry]:
         if errors := [self.note(shard, ENTRY, entry.seq) for entry in entries if entry.data in NOT_INTACT]:
             raise errors[0]
         return entries

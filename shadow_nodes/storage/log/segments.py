@@ -367,13 +367,17 @@ class SegmentLog:
 
     def read(self, place: Place) -> bytes:
         """The data of an entry, or one of NOT_INTACT. Raises OSError."""
-        segment, head = self._segments.get(segment_of(place)), self._read(place, _ENTRY_HEAD.size)
-        if segment is None or head is None:
+        segment, offset = self._segments.get(segment_of(place)), offset_of(place)
+        # The disk reads whole blocks, and most entries end in the block in which they begin.
+        rest_bytes = min(-offset % BLOCK_BYTES, segment.size_bytes - offset) if segment else 0
+        stored = self._read(place, max(rest_bytes, _ENTRY_HEAD.size))
+        if segment is None or stored is None:
             return UNREAD
-        data_bytes, crc = _ENTRY_HEAD.unpack(head)
-        if offset_of(place) + data_bytes > segment.size_bytes:
+        data_bytes, crc = _ENTRY_HEAD.unpack_from(stored)
+        if offset + data_bytes > segment.size_bytes:
             return DAMAGED
-        data = self._read(data_place(place), data_bytes)
+        end = _ENTRY_HEAD.size + data_bytes
+        data = stored[_ENTRY_HEAD.size : end] if end <= len(stored) else self._read(data_place(place), data_bytes)
         return UNREAD if data is None else data if crc32(data, segment.seed) == crc else DAMAGED
 
     def read_unchecked(self, place: Place, data_bytes: int) -> DamagedCopy | None:

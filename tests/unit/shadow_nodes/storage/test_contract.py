@@ -307,6 +307,8 @@ def test_read_log_stops_at_its_limits(store: Store) -> None:
     assert [entry.seq for entry in store.read_log(A, 3, 100, 0)] == [4]
     assert store.read_log(A, 100, 200, 1000) == []
     assert store.read_log(B, 0, 200, 1000) == []
+    assert store.read_entries(A, {3, 5, 8}, 1 << 30) == [*map(store.read_log(A, 0, 8, 1 << 30).__getitem__, (2, 4, 7))]
+    assert [entry.seq for entry in store.read_entries(A, {3, 5, 8}, 0)] == [3]
 
 
 def test_an_unknown_shard_reads_as_empty(store: Store) -> None:
