@@ -95,7 +95,7 @@ def test_exactly_the_lost_messages_are_handled_once_although_a_region_dies_durin
                 assert not shop.handled.keys() >= set(shop.lost), "the undo must still be under way"
                 printed = undo.communicate(timeout=WAIT_S)[0]
             assert undo.returncode == 0, printed
-            assert printed.startswith(f"{len(shop.lost)} messages are back in orders"), printed
+            assert printed.startswith("all chosen messages are back in orders"), printed
         finally:
             shop.ended.set()
         for one in running:

@@ -66,7 +66,7 @@ def test_an_undo_selects_by_the_time_of_the_delete_and_returns_each_message_once
     assert you.says(*undo, "--dry-run").startswith("2 messages would be put back")
     assert queue.receive() == []
     assert you.says(*undo).startswith("2 messages were put back")
-    assert "left out: 2 that were put back before" in you.says(*undo)
+    assert "left out: 2 deletions of messages that were put back before" in you.says(*undo)
     assert {one["Body"]: one["MessageId"] for one in consume(queue, 2)} == {one: ids[one] for one in ("lost", "lost é")}
     assert you.result("undo", queue.name, "--since", since)["messages"] == 1
     assert bodies(consume(queue, 1)) == ["after"]
@@ -269,6 +269,13 @@ def test_a_trace_says_where_it_cannot_follow(clients, sqs, you):
 
 
 @pytest.mark.slow
+def test_a_period_that_an_archive_overrides_is_reported(clients, you):
+    clients.sns.create_topic(Name="archived", Attributes={"ArchivePolicy": '{"MessageRetentionPeriod": 30}'})
+    assert "ArchivePolicy is longer" in you.says("history", "topic:archived", "--keep", "none")
+    assert "ArchivePolicy" not in you.says("history", "topic:archived", "--keep", "40d")
+    assert "ArchivePolicy" not in you.says("history", "topic:archived", "--keep", "default")
+
+
 def test_celery_runs_an_undone_task_although_its_result_is_stored(cluster, you, tmp_path):
     celery = pytest.importorskip("celery")
     url = cluster.endpoints["a"].replace("http", "shadowq") + "/shop"

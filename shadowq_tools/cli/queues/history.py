@@ -21,11 +21,11 @@ from shadowq_tools.cli.monitoring.operation_log import add_partial, add_range_co
 from shadowq_tools.cli.progress import ProgressBar
 
 LEFT_OUT: Final = {
-    "waiting": "are still in the queue (--waiting takes them too)",
-    "cancelled": "were cancelled",
-    "returned": "were put back before (if they were deleted again, --again takes those deletions)",
-    "missing": "are no longer in the history",
-    "left_out": "were duplicates, or refused",
+    "waiting": "that are still in the queue (--waiting takes them too)",
+    "cancelled": "that were cancelled",
+    "returned": "deletions of messages that were put back before (--again takes those that were deleted once more)",
+    "missing": "that are no longer in the history",
+    "left_out": "that were duplicates, or refused",
 }
 
 
@@ -68,7 +68,7 @@ def add_commands(commands: Any) -> None:
     add("queue", metavar="QUEUE")
     add("--into", metavar="TARGET", required=True, help="an existing queue of the same type (standard or FIFO)")
     add("--waiting", action="store_true", help="also messages that are still in the queue")
-    add("--resume", default="", metavar="ID", help="continue an interrupted replay")
+    add("--resume", type=_replay_id, metavar="ID", help="continue an interrupted replay")
     for add in undo.add_argument, replay.add_argument:
         add("--function", metavar="NAME", help="only the tasks of this function")
         add("--attribute", **REPEATED_PAIR)
@@ -81,6 +81,12 @@ def add_commands(commands: Any) -> None:
 def _period(text: str) -> str:
     named = {"none": "0", "0": "0", "default": ""}
     return named[text] if text in named else str(duration_s(text))
+
+
+def _replay_id(text: str) -> str:
+    if not text:
+        raise argparse.ArgumentTypeError("it is empty: give the id that the interrupted replay printed")
+    return text
 
 
 def _query(options: argparse.Namespace, flags: Iterable[str] = (), **named: object) -> dict[str, str]:
@@ -98,6 +104,8 @@ def run_history(options: argparse.Namespace) -> int:
     if options.keep is not None:
         request = routes.SET_HISTORY({"queue": options.queue, "seconds": options.keep})
     history = admin_client(options).call(request)
+    if options.keep and history["seconds"] != int(options.keep):
+        notify("the topic's ArchivePolicy is longer, and applies until it is set to {}")
     print_result(options, history, _history_text(history, is_erased=options.erase))
     return 0
 
@@ -166,17 +174,17 @@ def run_undo(options: argparse.Namespace) -> int:
         )
         raise ClusterError(f"{str(error) or 'interrupted'}{resume}") from error
     count, named_ids = run.last["messages"], run.last["dependent_ids"]
-    left_out = run.last.copy()
     verb = "would be" if options.dry_run else "was" if count == 1 else "were"
     text = f"{_messages(count)} {verb} put back into {options.queue}"
+    shown = {name: value for name, value in (run.start | run.last).items() if name != "type"}
     if run.starts > 1 and not options.dry_run:  # The last manager cannot tell this undo's messages from earlier ones.
-        text = f"{_messages(count + run.last['returned'])} are back in {options.queue}"
-        left_out["returned"] = 0
+        text = f"all chosen messages are back in {options.queue}; their number is unknown, since a manager was lost"
+        shown |= {"messages": None, "returned": None}
+        run.last["returned"] = 0
     if dependents := run.last["dependents"]:
         listed = ", ".join(named_ids) + ", ..." * (dependents > len(named_ids))
         text += f"\nTasks that depend on them have run, and do not run again ({dependents}): {listed}"
-    shown = {name: value for name, value in (run.start | run.last).items() if name != "type"}
-    print_result(options, {"queue": options.queue, **shown}, text + _left_out(left_out))
+    print_result(options, {"queue": options.queue, **shown}, text + _left_out(run.last))
     return 0
 
 
@@ -237,7 +245,7 @@ def _messages(count: int) -> str:
 
 
 def _left_out(end: ReplayLine) -> str:
-    lines = [f"\nleft out: {end.get(name)} that {why}" for name, why in LEFT_OUT.items() if end.get(name)]
+    lines = [f"\nleft out: {end.get(name)} {why}" for name, why in LEFT_OUT.items() if end.get(name)]
     if horizon_ms := end.get("horizon_ms"):
         lines.append(f"\nThis is incomplete: the history begins at {time_text(horizon_ms / 1000)}")
     return "".join(lines)
@@ -249,7 +257,8 @@ def _how_to_resume(options: argparse.Namespace, run: _Run) -> str:
     start, first = run.start, run.last.get("next", run.start["from"])
     words = [] if options.shard is None else ["--shard", str(options.shard)]
     words += ["--until", time_text(options.until / 1000)] if options.until else []
-    words += [f"--{name}={getattr(options, name)}" for name in ("function", "body", "group") if getattr(options, name)]
+    valued = "function", "body", "group", "rate"
+    words += [f"--{name}={getattr(options, name)}" for name in valued if getattr(options, name)]
     words += [f"--attribute={name}={value}" for name, value in options.attribute or ()]
     words += [f"--{name}" for name in ("waiting", "partial") if getattr(options, name)]
     words = ["--from", str(first), "--to", str(start["to"]), "--resume", start["id"], *words]
