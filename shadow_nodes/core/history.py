@@ -18,6 +18,7 @@ from shadow_nodes.core.replica_checkpoints import expire_log
 from shadow_nodes.core.retained_log import checked_entry
 from shadowq.protocol import versions
 from shadowq.protocol.commands import encode
+from shadowq.protocol.envelopes import ENCODED_MARKS
 from shadowq.protocol.history import ERASED, Earlier, Search, contents_in, has_text, spellings
 from shadowq.protocol.limits import KIB, MIB
 from shadowq.protocol.log_pages import LogPage
@@ -118,7 +119,8 @@ def _with_text(
 ) -> Iterator[SearchStep]:
     """Search one span. Most entries only deliver or delete, and are not read."""
     seqs = set(range(after_seq + 1, up_to_seq + 1))
-    texts = [one.encode() for one in spellings(asked.filter.body or next(iter(asked.filter.attributes), ""))]
+    wanted = asked.filter.body or next(iter(asked.filter.attributes), "")
+    texts = [one.encode() for one in (*spellings(wanted), *ENCODED_MARKS)]
     for chunk in chunks:
         seqs -= without_arrivals(chunk)
         yield [], up_to_seq

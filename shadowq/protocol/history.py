@@ -17,6 +17,7 @@ from shadowq.protocol.attribute_filters import has_attributes
 from shadowq.protocol.browsing import Filter, Number
 from shadowq.protocol.commands import Accept, Command, Content, Recur, Send, encode
 from shadowq.protocol.copies import LogEntry
+from shadowq.protocol.envelopes import opened
 from shadowq.protocol.node_messages import Position
 from shadowq.protocol.value import Value
 
@@ -127,6 +128,10 @@ def spellings(text: str) -> frozenset[str]:
 
 def is_wanted(content: Content, wanted: Filter) -> bool:
     """Only the filter's group, body and attributes count here."""
+    return _matches(content, wanted) or ((inner := opened(content)) is not content and _matches(inner, wanted))
+
+
+def _matches(content: Content, wanted: Filter) -> bool:
     has_body = any(text in content.body for text in spellings(wanted.body))
     return wanted.group_id in ("", content.group_id) and has_body and has_attributes(content, wanted.attributes)
 

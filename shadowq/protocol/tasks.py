@@ -164,6 +164,8 @@ class WorkReport(Value, frozen=True):
     """With FAIL: a queue without a dead-letter queue drops the task. Otherwise it refuses, since version 6."""
 
 
+REVOKED, RETRIED = "shadowq.cancelled: revoked", "shadowq.cancelled: replaced by its retry"
+"""A Celery worker deletes a message with one of these as its result, so that no undo or replay runs it."""
 NO_REPORT = "no report: its consumer has died, lost its connection, or let the visibility timeout end"
 """The error of an attempt that no worker has reported on."""
 RESULT_LEFT_OUT = "its result is left out"

@@ -99,6 +99,9 @@ def test_an_undo_selects_by_function_attribute_body_and_consumer(sqs, you):
     assert "empty" in you.fails(*undo, "--body", "")
     assert "empty" in you.fails("replay", queue.name, "--into", Queue(sqs).name, "--body", "")
     assert you.steps("Jürgen", "--queue", queue.name)
+    undos = [line for line in you.says("log", queue.name).splitlines() if " undo " in line.lower()]
+    assert undos
+    assert not any("shadowq " in line for line in undos), "the log names the operator"
 
 
 @pytest.mark.parametrize("attributes", [{}, {"fifo": True}, {"Shards": 3}, SHARDED_FIFO], ids=str)
@@ -264,7 +267,7 @@ def test_a_trace_says_where_it_cannot_follow(clients, sqs, you):
     clients.sns.subscribe(TopicArn=clients.sns.create_topic(Name="news")["TopicArn"], Protocol="sqs", Endpoint=arn)
     clients.publish("news", "headline")
     printed = wait_for(lambda: "published" in (text := you.run("trace", "headline", "--since", since)[1]) and text, 30)
-    assert "This is incomplete: it has not reached forgetful yet, or the history of that queue lacks it" in printed
+    assert "This is incomplete: forgetful: it has not arrived there yet, or its history lacks the message" in printed
     assert "these keep no history: forgetful" in you.says("trace", "headline", "--since", since)
 
 
@@ -276,14 +279,16 @@ def test_a_period_that_an_archive_overrides_is_reported(clients, you):
     assert "ArchivePolicy" not in you.says("history", "topic:archived", "--keep", "default")
 
 
-def test_celery_runs_an_undone_task_although_its_result_is_stored(cluster, you, tmp_path):
+def test_celery_runs_an_undone_task_again_but_none_that_was_revoked_or_retried(cluster, you, tmp_path):
     celery = pytest.importorskip("celery")
     url = cluster.endpoints["a"].replace("http", "shadowq") + "/shop"
     (tmp_path / "shop.py").write_text(
         "import celery\n"
         f"app = celery.Celery(broker={url!r}, backend={url!r})\n"
-        "@app.task(name='pay')\n"
-        "def pay():\n"
+        "@app.task(name='pay', bind=True)\n"
+        "def pay(self, order):\n"
+        "    if not self.request.retries:\n"
+        "        raise self.retry(countdown=0)\n"
         "    with open('ledger', 'a') as ledger:\n"
         "        ledger.write('x')\n"
     )
@@ -293,8 +298,14 @@ def test_celery_runs_an_undone_task_although_its_result_is_stored(cluster, you, 
         celery.Celery(broker=url, backend=url, set_as_current=False) as app,
     ):
         try:
-            app.send_task("pay").get(60)
-            wait_for(lambda: you.result("undo", "shop-celery", "--since", since, "--function", "pay")["messages"], 30)
+            app.send_task("pay", [{"items": [{"of": {"sku": "nested-4711"}}]}]).get(60)
+            revoked = app.send_task("pay", ["unwanted"], countdown=3)
+            revoked.revoke()
+            wait_for(lambda: you.steps("unwanted", "--queue", "shop-celery")[-1] == "shop-celery: revoked", 30)
+            assert "shop-celery: replaced by its retry" in you.says("trace", "nested-4711").replace("  ", ": ")
+            undo = "undo", "shop-celery", "--since", since
+            assert you.result(*undo, "--function", "pay", "--dry-run")["messages"] == 1
+            assert you.result(*undo, "--body", "nested-4711")["messages"] == 1
             wait_for(lambda: (tmp_path / "ledger").read_text() == "xx", 30)
         finally:
             worker.terminate()

@@ -25,10 +25,11 @@ from shadowq.protocol.answers import decode_msgpack
 from shadowq.protocol.browsing import Filter
 from shadowq.protocol.commands import Caller, Delete, Entry, Items, Operation, ShardKey, decode_entry, encode
 from shadowq.protocol.errors import ProtocolError
-from shadowq.protocol.history import OF_ENTRY, Event, Happened, Search, Searched
+from shadowq.protocol.history import OF_ENTRY, Event, Fate, Happened, Search, Searched
 from shadowq.protocol.limits import CALLERS_REPEATED_ENTRIES
 from shadowq.protocol.log_pages import LogPage, OperationOutcome, decode_page
 from shadowq.protocol.node_messages import LOG_START
+from shadowq.protocol.tasks import RETRIED, REVOKED
 from shadowq.runtime.slices import one_by_one
 from shadowq.telemetry.logs import time_text
 
@@ -74,7 +75,21 @@ class LoggedEntry(msgspec.Struct, frozen=True):
 
     @property
     def events(self) -> list[Event]:
-        return happened.events if (happened := self.happened) else []
+        """A delete counts as a cancellation if its result says so."""
+        events = happened.events if (happened := self.happened) else []
+        cancelled = {
+            key: result.partition(": ")[2]
+            for one in self.entry.operations
+            if isinstance(one.command, Delete)
+            for (key, _), result in zip(one.command.handles, one.command.results, strict=False)
+            if result in (REVOKED, RETRIED)
+        }
+        if not cancelled:
+            return events
+        return [
+            (Fate.CANCELLED, *one[1:3], cancelled[one[1]]) if one[0] is Fate.DELETED and one[1] in cancelled else one
+            for one in events
+        ]
 
     def caller_of(self, operation: Operation) -> str:
         """Return KEY@ADDRESS, as far as these are known."""

@@ -28,8 +28,6 @@ INTERNAL = (
     commands.Recur,
     commands.Repair,
     commands.Accept,
-    commands.Undo,
-    commands.EraseHistory,
     commands.Settle,
     commands.Forget,
     commands.Redrive,

@@ -183,7 +183,8 @@ class _Trace:
         self._seen.update((queue.name, one) for one in named)
         found = [await self._read(story, queue, shard, lead) for shard in queue.shard_keys if lead.identities]
         if queue.name not in story.moments and queue.name not in story.refusers and (found or not named):
-            story.gaps.append(f"it has not reached {queue.name} yet, or the history of that queue lacks it")
+            on_its_way = "" if lead.is_origin else "it has not arrived there yet, or "
+            story.gaps.append(f"{queue.name}: {on_its_way}its history lacks the message")
         return any(found)
 
     async def _identities(self, lead: Lead) -> list[Identity]:

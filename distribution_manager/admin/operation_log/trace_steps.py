@@ -45,6 +45,7 @@ class Lead(NamedTuple):
     copied: tuple[ShardKey, int] | None = None
     found_at: tuple[ShardKey, int] | None = None
     """A search has found it in this entry."""
+    is_origin: bool = False
 
 
 @dataclass
@@ -96,7 +97,7 @@ class Story:
                 self.gaps.append("it came from a queue or topic that has been deleted")
             else:
                 copied = (shard, carried.number) if carried.copy else None
-                self.leads.insert(0, Lead(origin.name, (carried.message_id,), copied=copied))
+                self.leads.insert(0, Lead(origin.name, (carried.message_id,), copied=copied, is_origin=True))
         leads, self.leads, self.origins = self.leads, [], []
         return leads
 
@@ -190,7 +191,7 @@ class Life:
             elif fate is Fate.DELETED:
                 yield f"deleted by {_who(self._deleter(logged, key, detail))}"
             elif fate is Fate.CANCELLED or (fate is Fate.REMOVED and not is_passed_on):
-                yield "cancelled" if fate is Fate.CANCELLED else detail or "expired"
+                yield detail or ("cancelled" if fate is Fate.CANCELLED else "expired")
             elif fate in _PASSED_ON:
                 yield from self._passed_on(logged, fate, key, identity, detail.split())
         purged = {key for key in self.keys for fate, below, *_ in logged.events if fate is Fate.PURGED and key < below}

@@ -37,7 +37,7 @@ from shadowq.outbox import rows, transactions
 from shadowq.outbox.relay import relaying
 from shadowq.protocol.errors import ConfigError, ShadowQError
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
-from shadowq.protocol.tasks import REDRIVEN
+from shadowq.protocol.tasks import REDRIVEN, RETRIED, REVOKED
 
 BEGUN: Final = "begun:"
 """Begins the progress of a task. The number of its runs that have not ended follows. If it has waited for its worker,
@@ -139,7 +139,7 @@ class _OwningRequest(_CeleryRequest):
                 self.task.backend.mark_as_failure(self.id, error, request=self._context, store_result=self.store_errors)
         finally:
             if self._has_recovered or isinstance(error, Ignore | Retry):
-                self._leases.finish(self._delivery)
+                self._leases.finish(self._delivery, RETRIED if isinstance(error, Retry) else "")
             elif not self._already_cancelled:  # a cancelled task goes back when its connection is closed
                 self._channel.fail(self._delivery, Failure.of(error, exc_info.traceback))
 
@@ -176,7 +176,7 @@ class _OwningRequest(_CeleryRequest):
             if self._has_expired:
                 self._channel.fail(self._delivery, Failure("it has expired"))
             else:
-                self._leases.finish(self._delivery)
+                self._leases.finish(self._delivery, REVOKED)
 
     def _own(self) -> None:
         if not self.acknowledged:
