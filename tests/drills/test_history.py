@@ -16,6 +16,7 @@ import boto3
 import pytest
 from botocore.config import Config
 
+from shadowq.admin import routes
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
 from shadowq_tools.local_cluster.distances import Distances
@@ -139,6 +140,9 @@ def test_the_history_survives_the_replacement_of_every_host(tmp_path):
             for command in ("add", new), ("evacuate", old), ("remove", old):
                 done = run(cluster, *command)
                 assert done.returncode == 0, done.stderr
+                if command[0] == "evacuate":
+                    (shard,) = cluster.admin.call(routes.STATUS())["queues"][0]["shards"]
+                    assert not any(one["behind"] for one in shard["replicas"])
             assert "copied the snapshot" in cluster.log_path(f"node-{new}").read_text()
         faults.kill_everything(cluster)
         faults.start_everything(cluster)

@@ -59,10 +59,12 @@ class Evacuation(World):
     def undo(self, key: str) -> None:
         self.etcd.transact(Transaction([], [Remove(key)]))
 
-    def progress(self, key: str) -> DrainProgress:
+    def progress(self, key: str, lacking=()) -> DrainProgress:
         core = self.managers["m3"].core
         replicas = {name: dict.fromkeys(node.core.replicas, "") for name, node in self.nodes.items() if node.alive}
-        return drain_progress(core.directory, key.rpartition("/")[2], key, replicas, core.topology.sites())
+        return drain_progress(
+            core.directory, key.rpartition("/")[2], key, replicas, core.topology.sites(), lacking=lacking
+        )
 
 
 @pytest.mark.parametrize("name", ["a", "c"])
@@ -80,6 +82,15 @@ def test_every_replica_moves_before_the_old_one_leaves(name: str, key_of: Callab
     world.tell("after", manager="m2")
     for core in (manager.core for manager in world.managers.values()):
         assert not any(core.planner.repair.missing(leader.shard, leader.record) for leader in core.ownership.leaders())
+
+
+def test_a_region_is_not_evacuated_while_a_new_replica_copies_the_history() -> None:
+    world, key = Evacuation(), region_drain_key("a")
+    world.evacuate(key)
+    world.run(8_000)
+    found = world.progress(key, lacking=set(world.nodes["d"].core.replicas))
+    assert (found.holding, found.copying, found.evacuated) == (("q",), 1, False)
+    assert world.progress(key, lacking={shard_key(99, 0)}).evacuated
 
 
 def test_a_region_is_not_evacuated_while_it_holds_a_queue_that_etcd_lacks() -> None:
