@@ -71,7 +71,6 @@ class HistoryKeeper(Collector):
         self._driver, self._core, self._settings = driver, driver.core, settings
         self._peers, self._disk_space = peers, disk_space
         self._checks: dict[Replica, _Check] = {}
-        self._copying: list[Replica] = []
         self._kept_bytes = self._budget_bytes = 0
 
     def add_to(self, app: web.Application) -> None:
@@ -116,9 +115,12 @@ class HistoryKeeper(Collector):
             return
         self._core.expire_history(replica)
         since_ms = history.kept_since_ms(replica)
-        if since_ms <= now_ms - period_ms or replica.log.start.seq <= retained.expired_seq:
+        if replica.log.start.seq <= retained.expired_seq:
+            retained.was_cut = retained.may_lack = False
+        elif since_ms <= now_ms - period_ms:
             retained.was_cut = False
-            retained.may_lack &= replica in self._copying  # A copy goes on to the sends of older messages.
+            if retained.may_lack:
+                retained.may_lack = since_ms > history.needed_since_ms(replica, now_ms - period_ms)
         is_short = retained.was_cut and bool(replica.machine.settings.history_ms)
         wait_ms = CHECK_MS_MIN if retained.was_cut else period_ms // CHECKS_PER_PERIOD
         due_ms = now_ms + min(max(wait_ms, CHECK_MS_MIN), CHECK_MS_MAX)
@@ -145,7 +147,6 @@ class HistoryKeeper(Collector):
         while True:
             batch = [(shard, named.pop(shard)) for shard in list(islice(named, COPIES_MAX))]
             wanted = [(self._core.replicas[shard], peers) for shard, peers in batch if shard in self._core.replicas]
-            self._copying = [replica for replica, _ in wanted]
             await asyncio.gather(*(self._copy(*one) for one in wanted))
             await asyncio.sleep(0 if named else ROUND_SECONDS)
 

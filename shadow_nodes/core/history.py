@@ -84,12 +84,18 @@ def expire(replica: Replica, before_ms: int) -> None:
     """Delete the entries that were erased, or that no history since this Unix time needs. Raises DamagedError."""
     retained, end_seq = replica.retained, replica.durable_seq
     seq = retained.seq_before(before_ms, end_seq)
-    if seq > replica.log.start.seq and replica.machine.settings.history_ms != 0:
-        happened = first_happened(retained.chunks(seq, seq + 1), seq)
-        oldest_ms = happened.oldest_ms if happened else replica.machine.oldest_unix_ms
-        if replica.machine.version >= versions.HISTORY and oldest_ms < before_ms:
-            seq = retained.seq_before(oldest_ms, end_seq)
+    if seq > replica.log.start.seq:
+        seq = retained.seq_before(needed_since_ms(replica, before_ms), end_seq)
     expire_log(replica, max(seq if seq > replica.log.start.seq else 0, erased_seq(replica)))
+
+
+def needed_since_ms(replica: Replica, since_ms: int) -> int:
+    """A history since this Unix time needs the log from the send of its oldest message on. Raises DamagedError."""
+    if replica.machine.settings.history_ms == 0 or replica.machine.version < versions.HISTORY:
+        return since_ms
+    seq = replica.retained.seq_before(since_ms, replica.durable_seq)
+    happened = first_happened(replica.retained.chunks(seq, seq + 1), seq)
+    return min(since_ms, happened.oldest_ms if happened else replica.machine.oldest_unix_ms)
 
 
 def search(replica: Replica, asked: Search) -> Iterator[SearchStep]:
