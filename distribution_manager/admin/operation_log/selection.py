@@ -182,6 +182,8 @@ class Courses:
     missing_ms: int | None = None
     begun_ms: int = 0
     found: int = 0
+    last_seq: int = 0
+    """No later entry has a wanted deletion."""
     _marks: Marks = field(default_factory=Marks)
     _purges: list[tuple[int, MessageState]] = field(default_factory=list)
     _waiting: int = 0
@@ -195,6 +197,8 @@ class Courses:
     def read(self, logged: LoggedEntry) -> None:
         wanted, time_ms = self.wanted, logged.entry.unix_ms
         in_range = wanted.since_ms <= time_ms <= wanted.until_ms
+        if in_range:
+            self.last_seq = logged.entry.seq
         deletes = logged.deletes() if wanted.consumer else {}
         if wanted.consumer:
             self._note_holders(logged)

@@ -151,7 +151,7 @@ class _Undo:
                 return {"type": "progress", "messages": counts.messages - len(batches.waiting), "found": found}
 
             async for logged in self.readers[shard].between(plan.after_seq, plan.end_seq):
-                if logged.entry.unix_ms > plan.courses.wanted.until_ms and not undoing.may_have_dependents:
+                if logged.entry.seq > plan.courses.last_seq and not undoing.may_have_dependents:
                     break
                 for message in undoing.read(logged, self.queues.unix_ms):
                     if not dry_run:
