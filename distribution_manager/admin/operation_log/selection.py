@@ -164,8 +164,8 @@ class Wanted(NamedTuple):
         return is_wanted(content, self.filter) and (not self.function or self.function == function_of(content))
 
     def names(self, *consumers: str) -> bool:
-        """A consumer is written as KEY@ADDRESS/WORKER, and each part names it too."""
-        return any(self.consumer in (one, *re.split("[@/]", one)) for one in consumers)
+        """A consumer is written as KEY@ADDRESS/WORKER, and whole parts name it too. A worker may have @ and /."""
+        return any(re.search(f"(?:^|[@/]){re.escape(self.consumer)}(?:$|[@/])", one) for one in consumers)
 
 
 @dataclass

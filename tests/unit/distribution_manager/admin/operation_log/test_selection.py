@@ -108,3 +108,9 @@ def test_a_refused_undo_has_brought_nothing_back():
     undo, returned = Undo("00/0", [OutboxMessage(5, (1, 5, 0), Content("a"), 0, "")]), Returned()
     returned.read("00/0", entry((0, undo), outcomes={0: Refused(Refusal.OUTDATED)}))
     assert not returned.of("00/0")[5]
+
+
+@pytest.mark.parametrize("name", ["KEY", "10.0.0.1", "pay@shop/1", "10.0.0.1/pay@shop/1", "KEY@10.0.0.1"])
+def test_a_consumer_is_named_by_whole_parts(name):
+    assert Wanted(consumer=name).names("KEY@10.0.0.1/pay@shop/1")
+    assert not Wanted(consumer=name).names("KEYS@10.0.0.11/pay@shop/12", "")
