@@ -146,6 +146,20 @@ def test_a_task_starts_again_and_its_dependents_are_reported(sqs, you):
     assert queue.status(parent)["state"] == "done"
 
 
+def test_a_task_that_an_operator_has_deleted_waits_for_its_dependency_again(sqs, you):
+    queue = Queue(sqs, StatusRetentionSeconds=600)
+    queue.send("done", name="done")
+    consume(queue, 1)
+    queue.send("parent", name="parent")
+    queue.send("child", after="done,parent")
+    since = moment()
+    you.says("messages", "delete", queue.name, "--body", "child")
+    assert you.result("undo", queue.name, "--since", since)["messages"] == 1
+    (parent,) = queue.receive()
+    queue.delete(parent)
+    assert bodies([parent, *consume(queue, 1)]) == ["parent", "child"]
+
+
 def test_a_trace_follows_a_message_from_its_topic_through_a_redrive(clients, sqs, you):
     dead = Queue(sqs, name="trace-dead")
     billing = Queue(sqs, name="billing", RedrivePolicy=dead.takes_dead_letters())

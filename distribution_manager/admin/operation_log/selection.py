@@ -23,7 +23,7 @@ from distribution_manager.service.causes import function_of
 from shadowq.protocol import commands
 from shadowq.protocol.browsing import Filter
 from shadowq.protocol.commands import Content, Heading, Operation, OutboxMessage, Published, ShardKey, Undo
-from shadowq.protocol.history import Fate, Identity, is_wanted
+from shadowq.protocol.history import BY_OPERATOR, Fate, Identity, is_wanted
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.log_pages import Given, Repeated, Taken
 from shadowq.protocol.message_rules import unpack_attributes
@@ -131,9 +131,12 @@ class MessageState(enum.IntEnum):
     WAITS = 1
     ENDED = 2
     CANCELLED = 3
-    DELETED = 4
-    """DELETED and PURGED mean that the undo's times and consumer match. Otherwise the message has ENDED."""
-    PURGED = 5
+    REMOVED = 4
+    DELETED = 5
+    """This and the next two mean that the undo's times and consumer match. Otherwise the message has ENDED."""
+    PURGED = 6
+    DISCARDED = 7
+    """An operator has deleted it, so it may not have run."""
 
 
 class Marks:
@@ -172,14 +175,16 @@ class Wanted(NamedTuple):
 class Courses:
     """The first reading. ``missing`` counts the deletions in the range for which it lacks the arrival or the caller.
 
-    An earlier start may find them: at the arrival of ``missing_key``, or for a purge at ``missing_ms``. ``begun_ms``
-    is the time of an upgrade in the range, before which the log has no events.
+    An earlier start may find them: at the arrival of ``missing_key``, or for a purge at ``missing_ms``. All that the
+    queue held when a message was first DISCARDED has arrived since ``held_ms``. ``begun_ms`` is the time of an upgrade
+    in the range, before which the log has no events.
     """
 
     wanted: Wanted = field(default_factory=Wanted)
     missing: int = 0
     missing_key: int | None = None
     missing_ms: int | None = None
+    held_ms: int | None = None
     begun_ms: int = 0
     found: int = 0
     last_seq: int = 0
@@ -207,9 +212,13 @@ class Courses:
                 self._marks[key], self._waiting = MessageState.WAITS, self._waiting + 1
             elif fate is Fate.DELETED:
                 is_meant = in_range and self._may_be_by_consumer(logged, key, detail, deletes.get(key))
-                self._end(key, MessageState.DELETED if is_meant else MessageState.ENDED)
+                if is_meant and detail == BY_OPERATOR and logged.happened:
+                    self.held_ms = logged.happened.oldest_ms if self.held_ms is None else self.held_ms
+                    self._end(key, MessageState.DISCARDED)
+                else:
+                    self._end(key, MessageState.DELETED if is_meant else MessageState.ENDED)
             elif fate in (Fate.CANCELLED, Fate.REMOVED):
-                self._end(key, MessageState.CANCELLED if fate is Fate.CANCELLED else MessageState.ENDED)
+                self._end(key, MessageState.CANCELLED if fate is Fate.CANCELLED else MessageState.REMOVED)
             elif fate is Fate.PURGED and logged.happened:
                 self._purge(key, int(detail), logged.happened.oldest_ms, is_wanted=in_range and not wanted.consumer)
             elif fate is Fate.BEGUN and time_ms >= wanted.since_ms:
@@ -219,8 +228,8 @@ class Courses:
         if (before := self._marks[key]) > MessageState.WAITS:  # A task that is cancelled while it runs leaves later.
             return
         self._marks[key], self._waiting = course, self._waiting - (before == MessageState.WAITS)
-        self.found += course is MessageState.DELETED
-        if course is MessageState.DELETED and before == MessageState.UNKNOWN:
+        self.found += course >= MessageState.DELETED
+        if course >= MessageState.DELETED and before == MessageState.UNKNOWN:
             self.missing, self.missing_key = self.missing + 1, min(key, self.missing_key or key)
 
     def _purge(self, below_key: int, count: int, oldest_ms: int, *, is_wanted: bool) -> None:
@@ -287,6 +296,9 @@ class Undoing:
     keeps_statuses: bool
     queue_delay_ms: int = 0
     _references: set[int] = field(default_factory=set)
+    """The tasks that come back, or were purged."""
+    _unfinished: set[int] = field(default_factory=set)
+    """Other tasks that were not done. Only a DISCARDED one can still depend on them."""
 
     @property
     def may_have_dependents(self) -> bool:
@@ -303,25 +315,35 @@ class Undoing:
                 self.counts.returned += 1
             else:
                 self.counts.messages += 1
-                yield self._again(arrival, logged.entry.unix_ms, now_ms)
-            is_known = self.keeps_statuses or content.task
-            if is_known and (is_chosen or course == MessageState.PURGED) and len(self._references) < REFERENCES_MAX:
-                names = message_id(*arrival.identity), (content.task or NO_OPTIONS).name
-                self._references.update(hash((content.group_id, name)) for name in names if name)
+                yield self._again(arrival, course, logged.entry.unix_ms, now_ms)
+            if is_chosen or course == MessageState.PURGED:
+                self._note(arrival, self._references)
+            elif self.courses.held_ms is not None and course not in (MessageState.ENDED, MessageState.DELETED):
+                self._note(arrival, self._unfinished)
 
-    def _parents(self, content: Content) -> tuple[str, ...]:
-        """Return the task's dependencies that come back too, or were purged. The others were done before it ran."""
-        after, known = (content.task or NO_OPTIONS).after, self._references
-        return tuple(one for one in after if hash((content.group_id, one)) in known or len(known) >= REFERENCES_MAX)
+    def _note(self, arrival: Arrival, known: set[int]) -> None:
+        content = arrival.content
+        if (self.keeps_statuses or content.task) and len(known) < REFERENCES_MAX:
+            names = message_id(*arrival.identity), (content.task or NO_OPTIONS).name
+            known.update(hash((content.group_id, name)) for name in names if name)
+
+    def _parents(self, content: Content, course: int) -> tuple[str, ...]:
+        """Return the dependencies for which the task has to wait. The others were done before it left."""
+        sets = [self._references] + [self._unfinished] * (course == MessageState.DISCARDED)
+        return tuple(
+            one
+            for one in (content.task or NO_OPTIONS).after
+            if any(hash((content.group_id, one)) in known or len(known) >= REFERENCES_MAX for known in sets)
+        )
 
     def _check_dependent(self, arrival: Arrival, course: int) -> None:
-        has_run = course in (MessageState.ENDED, MessageState.DELETED) and type(arrival.command) is not Undo
-        if has_run and self._parents(arrival.content):
+        has_run = course in (MessageState.ENDED, MessageState.REMOVED, MessageState.DELETED)
+        if has_run and type(arrival.command) is not Undo and self._parents(arrival.content, course):
             self.counts.dependents += 1
             if len(self.counts.dependent_ids) < DEPENDENTS_NAMED_MAX:
                 self.counts.dependent_ids.append(message_id(*arrival.identity))
 
-    def _again(self, arrival: Arrival, arrived_ms: int, now_ms: int) -> OutboxMessage:
+    def _again(self, arrival: Arrival, course: int, arrived_ms: int, now_ms: int) -> OutboxMessage:
         """A task keeps its name, deadline and completion event. A dead letter keeps its source, and all its options."""
         carried, content = arrival.carried, with_due_time(arrival, arrived_ms, now_ms, self.queue_delay_ms)
         if carried is not None and carried.source and (carried.copy or not carried.redriven):
@@ -333,7 +355,7 @@ class Undoing:
                 delay_until_unix_ms=kept.delay_until_unix_ms,
                 expires_unix_ms=asked.expires_unix_ms,
                 unique_key=asked.unique_key if asked.unique_key.startswith(EXCLUSIVE_KEY_PREFIX) else kept.unique_key,
-                after=self._parents(arrival.content),
+                after=self._parents(arrival.content, course),
             )
             content = replace(content, task=task)
         return OutboxMessage(arrival.key, arrival.identity, content, now_ms, "")

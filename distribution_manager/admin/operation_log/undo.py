@@ -104,13 +104,13 @@ class _Undo:
         wanted = self._within(wanted, max(extent.horizon_ms, 0 if self.queue.fifo else self.horizon_ms))
         plan = await self._read(shard, wanted, extent.after_seq, end_seq)
         self._within(wanted, plan.courses.begun_ms)
-        if (courses := plan.courses).missing:
+        if (courses := plan.courses).missing or courses.held_ms is not None:
             seqs = [extent.after_seq]
             if courses.missing_key is not None:
                 found = await reader.find([needle_for_key(Fate.ARRIVED, courses.missing_key)])
                 seqs.append(found[-1] - 1 if found else extent.begins_seq)
-            if courses.missing_ms is not None:
-                seqs.append((await reader.extent(since_ms=max(1, courses.missing_ms))).after_seq)
+            if times_ms := [one for one in (courses.missing_ms, courses.held_ms) if one is not None]:
+                seqs.append((await reader.extent(since_ms=max(1, min(times_ms)))).after_seq)
             plan = await self._read(shard, wanted, max(min(seqs), extent.begins_seq), end_seq)
         if (missing := plan.courses.missing) and not self.accepts_gaps:
             start = time_text(extent.horizon_ms / 1000) if extent.horizon_ms else "the upgrade to version 6"
