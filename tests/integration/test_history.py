@@ -13,7 +13,7 @@ import pytest
 from shadowq.v1 import FUNCTION
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.histories import Operator, consume, moment
-from tests.tasks.client import Queue, bodies
+from tests.tasks.client import Queue, bodies, entry
 from tests.topic_clients import Clients
 from tests.waiting import wait_for
 
@@ -155,6 +155,16 @@ def test_a_task_that_an_operator_has_deleted_waits_for_its_dependency_again(sqs,
     since = moment()
     you.says("messages", "delete", queue.name, "--body", "child")
     assert you.result("undo", queue.name, "--since", since)["messages"] == 1
+    (parent,) = queue.receive()
+    queue.delete(parent)
+    assert bodies([parent, *consume(queue, 1)]) == ["parent", "child"]
+
+
+def test_a_task_waits_again_for_a_later_one_of_its_batch(sqs, you):
+    queue, since = Queue(sqs, StatusRetentionSeconds=600), moment()
+    assert not queue.send_batch(entry("child", after="parent"), entry("parent", name="parent"))
+    sqs.purge_queue(QueueUrl=queue.url)
+    assert you.result("undo", queue.name, "--since", since)["messages"] == 2
     (parent,) = queue.receive()
     queue.delete(parent)
     assert bodies([parent, *consume(queue, 1)]) == ["parent", "child"]

@@ -32,7 +32,9 @@ class Batches:
 
     async def add(self, message: OutboxMessage) -> None:
         size_bytes = memory_bytes(message.content)
-        if len(self.waiting) >= self._count_max or self._waiting_bytes + size_bytes > ENTRY_BYTES_MAX // 2:
+        is_full = len(self.waiting) >= self._count_max or self._waiting_bytes + size_bytes > ENTRY_BYTES_MAX // 2
+        # Within a batch, a shard skips a message whose number does not rise.
+        if is_full or (self.waiting and message.number < self.waiting[-1].number):
             await self.flush()
         self.waiting.append(message)
         self._waiting_bytes += size_bytes

@@ -11,7 +11,7 @@ import enum
 import re
 from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -286,6 +286,26 @@ class Returned:
                     self.of(command.source)[message.number] = True
 
 
+def _parents_first(found: list[Arrival]) -> Iterable[Arrival]:
+    """In a standard queue, a task may name a later one of the batch that sent it. All others keep their order."""
+    named = {
+        (one.number >> PLACE_BITS, one.content.group_id, one.content.task.name): one
+        for one in found
+        if one.content.task and one.carried is None
+    }
+    ordered: dict[int, Arrival] = {}
+
+    def add(one: Arrival) -> None:
+        for name in (one.content.task or NO_OPTIONS).after:
+            if parent := named.pop((one.number >> PLACE_BITS, one.content.group_id, name), None):
+                add(parent)
+        ordered.setdefault(one.number, one)
+
+    for one in found:
+        add(one)
+    return ordered.values()
+
+
 @dataclass
 class Undoing:
     """The second reading. ``keeps_statuses`` means that other tasks may depend on any message, by its id."""
@@ -306,7 +326,7 @@ class Undoing:
 
     def read(self, logged: LoggedEntry, now_ms: int) -> Iterator[OutboxMessage]:
         wanted = self.courses.wanted
-        for arrival in arrivals(logged):
+        for arrival in _parents_first(list(arrivals(logged))):
             course, content = self.courses.of(arrival.key), arrival.content
             is_chosen = course >= MessageState.DELETED and wanted.takes(content)
             if not is_chosen:
