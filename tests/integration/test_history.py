@@ -255,6 +255,9 @@ def test_a_range_before_the_horizon_fails_and_names_the_time(sqs, you):
     ):
         assert f"begins at {begins}" in you.fails(*words, "--since", since)
         assert begins in you.says(*words, "--since", since, "--partial")
+    for words in ["log", queue.name], ["replay", queue.name, "--into", copy.name]:
+        assert f"begins at {begins}" in you.fails(*words, "--until", since)
+        assert f"begins at {begins}" in you.fails(*words, "--to", 2)
     assert bodies(consume(queue, 1)) == bodies(consume(copy, 1)) == ["new"]
     assert "lacks the sends of deleted messages (1)" in you.fails("undo", queue.name, "--since", erased)
 

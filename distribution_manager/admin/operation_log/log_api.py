@@ -73,7 +73,7 @@ def filter_in(query: Mapping[str, object]) -> Filter:
 
 
 async def locate(reader: LogReader, queue: str, query: LogRange) -> Range:
-    """Raises LogError. It is IncompleteError if a start is given that is too early, unless ``partial`` accepts that."""
+    """Raises LogError. It is IncompleteError if a start or an end is too early, unless ``partial`` accepts that."""
     asked, last, since_ms, until_ms, *_ = numbers_in(
         query, "from", "to", "since_ms", "until_ms", "after_index", "number"
     )
@@ -82,7 +82,8 @@ async def locate(reader: LogReader, queue: str, query: LogRange) -> Range:
     if horizon_ms > since_ms:  # Older entries are only there for the bodies of later deletions.
         begins_seq = (await reader.extent(since_ms=horizon_ms)).after_seq
     has_gap = horizon_ms > since_ms and asked <= begins_seq
-    if has_gap and (asked or since_ms) and query.get("partial") != "1":
+    is_too_early = asked or since_ms or 0 < until_ms < horizon_ms or 0 < last <= begins_seq
+    if has_gap and is_too_early and query.get("partial") != "1":
         raise IncompleteError.before(queue, horizon_ms)
     return Range(
         first=max(extent.after_seq + 1, begins_seq + 1, asked),
