@@ -235,6 +235,14 @@ def test_without_history_no_interface_gives_a_body(sqs, you, how):
     assert you.result("undo", queue.name, "--since", since, "--consumer", "127.0.0.1")["messages"] == 1
 
 
+def test_the_log_gives_no_body_once_the_history_is_turned_off(sqs, you):
+    queue = Queue(sqs)
+    queue.send("secret")
+    consume(queue, 1)
+    queue.set(HistorySeconds=0)
+    assert "secret" not in you.run("log", queue.name, "--bodies")[1]
+
+
 def test_a_range_before_the_horizon_fails_and_names_the_time(sqs, you):
     queue, copy, since = Queue(sqs), Queue(sqs), moment()
     assert you.result("history", queue.name)["horizon_ms"] == 0

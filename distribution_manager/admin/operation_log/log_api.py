@@ -22,6 +22,7 @@ from distribution_manager.admin.operation_log.log_records import MessageHistory,
 from distribution_manager.admin.operator_auth import CALLER
 from distribution_manager.admin.route_dispatch import Call, Errors, RefusalError, handles
 from distribution_manager.core.etcd.records import QueueMetadata
+from distribution_manager.core.queue_config.history_attributes import history_ms
 from distribution_manager.service.queue_service import QueueService
 from distribution_manager.service.shard_calls import named_shard
 from shadowq.admin import routes
@@ -177,6 +178,8 @@ class LogApi(Handlers):
             await out.write({"type": "notice", "text": str(IncompleteError.before(queue.name, wanted.gap_until_ms))})
         seq, asked_last = wanted.first - 1, int(query.get("to") or 0)
         out.next_seq = lambda: seq + 1
+        # Replicas learn a little later that a queue no longer has a history.
+        bodies = query.get("bodies") == "1" and history_ms(queue.attributes) != 0
         history = MessageHistory(query["message"], int(query.get("number") or 0)) if "message" in query else None
         async for logged in reader.entries(seq, None if follow else wanted.last):
             await out.now_and_then(lambda: None)
@@ -184,7 +187,7 @@ class LogApi(Handlers):
                 continue
             if logged.entry.unix_ms > wanted.until_ms:
                 break
-            for record in records(logged, fifo=queue.fifo, bodies=query.get("bodies") == "1"):
+            for record in records(logged, fifo=queue.fifo, bodies=bodies):
                 shown = history.part_of(record) if history else record
                 if shown and (record["seq"] > wanted.first or record["index"] > after_index):
                     await out.write(cast("LogLine", shown))
