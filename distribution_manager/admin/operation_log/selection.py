@@ -114,7 +114,9 @@ def with_due_time(arrival: Arrival, arrived_ms: int, now_ms: int, queue_delay_ms
     A unique key becomes one that no other message has. Without any, Celery would take the task for a redriven one.
     """
     content, options = arrival.content, arrival.content.task or NO_OPTIONS
-    delay_ms = max(options.delay_ms, queue_delay_ms if content.delay_ms is None else content.delay_ms)
+    delay_ms = queue_delay_ms if content.delay_ms is None else content.delay_ms
+    is_sent = arrival.carried is None or arrival.carried.copy or type(arrival.command) is commands.AcceptRows
+    delay_ms = max(options.delay_ms, delay_ms * is_sent)  # A queue delays nothing that is moved or put back.
     due_ms = max(arrived_ms + delay_ms, options.delay_until_unix_ms)
     is_held = due_ms > now_ms and due_ms > arrived_ms and not (arrival.carried and arrival.carried.source)
     kept = replace(NO_OPTIONS, priority=options.priority, delay_until_unix_ms=due_ms if is_held else 0)

@@ -114,3 +114,12 @@ def test_a_refused_undo_has_brought_nothing_back():
 def test_a_consumer_is_named_by_whole_parts(name):
     assert Wanted(consumer=name).names("KEY@10.0.0.1/pay@shop/1")
     assert not Wanted(consumer=name).names("KEYS@10.0.0.11/pay@shop/12", "")
+
+
+@pytest.mark.parametrize(("own_ms", "queue_ms"), [(900_000, 0), (None, 900_000)])
+def test_a_message_that_was_put_back_is_not_delayed_anew(own_ms, queue_ms):
+    message = OutboxMessage(5, (1, 5, 0), content := Content("a", delay_ms=own_ms), 0, "")
+    sent = Arrival(7, 5, (1, 5, 0), content, None, Send([content]))
+    assert with_due_time(sent, 1_000, 2_000, queue_ms).task.delay_until_unix_ms == 901_000
+    undone = sent._replace(command=Undo("00/0", [message]), carried=message)
+    assert with_due_time(undone, 1_000, 2_000, queue_ms).task is None
