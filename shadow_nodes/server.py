@@ -115,6 +115,7 @@ class NodeServer:
                 VERSION,
                 encrypts=self._encrypted is not None,
                 history_ms=1000 * settings.log_retained_s,
+                copies_history=True,
             ),
             self._encrypted or store,
         )

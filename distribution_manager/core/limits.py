@@ -221,6 +221,8 @@ LEARNERS_MAX = 4
 LEARNER_SLOT_MS = 600_000
 """A learner that has not joined after this long goes on, but no longer counts towards LEARNERS_MAX: it might be stuck,
 and others would wait for it. A node that cannot take a shard at all is not asked again for this long."""
+HISTORY_WAIT_MS_MAX, HISTORY_POLL_MS = 3_600_000, 500
+"""A learner joins after this long even if it still copies the history. Meanwhile it is asked so often."""
 DELEGATED_ROUND_TRIP_MS_MIN = 5
 """With a nearer owner, a delegated commit would cost more CPU time than it saves waiting."""
 REROUTE_INTERVAL_MS = 50

@@ -116,6 +116,8 @@ class NodeConfig(msgspec.Struct, frozen=True):
     encrypts: bool = False
     history_ms: int = 1000 * HISTORY_SECONDS_DEFAULT
     """For queues that set no time of their own."""
+    copies_history: bool = False
+    """A history keeper gets what a replica lacks after a snapshot, so owners may wait for that."""
 
 
 class NodeBatch(msgspec.Struct):
@@ -144,7 +146,7 @@ class NodeCore:
         self.replicas: dict[ShardKey, Replica] = {}
         self._pending = Pending()
         self._links = ManagerLinks(self._pending)
-        self.copies = Copies(self.replicas, self._pending, self._links)
+        self.copies = Copies(self.replicas, self._pending, self._links, copies_history=config.copies_history)
         self._delegated = DelegatedCommits(self.replicas, self._pending, self._links)
         self.census = ReplicaStats(self._pending)
         self.losses = Losses(config.node)
@@ -274,7 +276,8 @@ class NodeCore:
             return False
         pending.may_write(replica)
         if message.entries:
-            pending.appended[link, shard] = Appended(shard, message.token, answer)
+            copies_history = replica.retained.may_lack and self.copies.copies_history(replica)
+            pending.appended[link, shard] = Appended(shard, message.token, answer, copies_history)
             self._meter.gathered[link] += size_bytes
             if self.copies.requests:  # the owner streams again: a copy would bring each entry a second time
                 self.copies.forget(shard)

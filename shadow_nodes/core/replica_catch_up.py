@@ -71,7 +71,10 @@ class _LearnRequest(msgspec.Struct):
 class Copies:
     """``replicas``: all replicas of the node, which its core adds and removes."""
 
-    def __init__(self, replicas: dict[ShardKey, Replica], pending: Pending, links: ManagerLinks) -> None:
+    def __init__(
+        self, replicas: dict[ShardKey, Replica], pending: Pending, links: ManagerLinks, *, copies_history: bool
+    ) -> None:
+        self._copies_history = copies_history
         self._replicas = replicas
         self._pending = pending
         self._links = links
@@ -84,6 +87,9 @@ class Copies:
         """The sources whose copies have been checked since the last tick."""
         self._log_needs: dict[Replica, dict[int, int]] = {}
         """For each replica that is deep or is copied: until when its log is kept after which seq."""
+
+    def copies_history(self, replica: Replica) -> bool:
+        return self._copies_history and replica.lacks_history
 
     def take_pulls(self) -> list[Pull]:
         pulls, self._pulls = self._pulls, []
@@ -158,7 +164,8 @@ class Copies:
             answer = Quarantined(pull.shard, request.token, replica.quarantined)
             self._pending.sends.append((request.link, answer))
         else:
-            self._pending.appended[request.link, pull.shard] = Appended(pull.shard, request.token, seq)
+            appended = Appended(pull.shard, request.token, seq, self.copies_history(replica))
+            self._pending.appended[request.link, pull.shard] = appended
 
     def pull_failed(self, pull: Pull) -> None:
         """The copy failed. The owner will send another Learn when the replica makes no progress."""

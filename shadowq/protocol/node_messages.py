@@ -483,11 +483,15 @@ class Echo(Value, frozen=True, tag=58):
 
 
 class Appended(Value, frozen=True, tag=44):
-    """The node's log agrees with the owner's up to ``seq``, and is on disk that far."""
+    """The node's log agrees with the owner's up to ``seq``, and is on disk that far.
+
+    ``copies_history``: the node still copies earlier entries from the other members.
+    """
 
     shard: ShardKey
     token: Token
     seq: int
+    copies_history: bool = False
 
 
 class Gap(Value, frozen=True, tag=45):

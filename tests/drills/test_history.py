@@ -153,6 +153,33 @@ def test_the_history_survives_the_replacement_of_every_host(tmp_path):
         assert [one["MessageId"] for one in consume(queue, 1)] == [identity]
 
 
+def test_the_history_moves_with_its_queue_to_other_regions(tmp_path):
+    """After an erasure the log has no beginning, so each new replica starts from a snapshot."""
+    with LocalCluster(tmp_path, regions="abcd", port=0) as cluster:
+        you, sqs = Operator(cluster), client(cluster, "a")
+        moves = {"two": ("a,b", "c,d"), "one": ("a", "d")}
+        queues = [
+            Queue(sqs, name=name, AllowedRegions=old, ShadowFactor=old.count(",")) for name, (old, _) in moves.items()
+        ]
+        for queue in queues:
+            fill(queue, 20)
+            you.says("history", queue.name, "--erase")
+        since = moment()
+        for queue in queues:
+            fill(queue, 20)
+            queue.set(AllowedRegions=moves[queue.name][1])
+
+        def nodes():
+            shards = (shard for one in cluster.admin.call(routes.STATUS())["queues"] for shard in one["shards"])
+            return {replica["node"] for shard in shards for replica in shard["replicas"]}
+
+        wait_for(lambda: nodes() == {"node-c", "node-d"}, WAIT_S)
+        cluster.kill("node-a", "node-b")
+        for queue in queues:
+            assert you.result("undo", queue.name, "--since", since, "--dry-run")["messages"] == 200
+        assert "copied the snapshot" in cluster.log_path("node-d").read_text()
+
+
 def test_a_busy_queue_cannot_take_the_history_of_a_quiet_one(tmp_path):
     budget_bytes = 24 << 20
     with LocalCluster(

@@ -52,10 +52,8 @@ class DrainApi(Handlers):
     async def _state(self, name: str, key: str) -> DrainState:
         answers = await self._inspector.inspect(None)
         replicas = {node: {item.shard: item.quarantined for item in answer.shards} for node, answer in answers.items()}
-        working = (item for answer in answers.values() for item in answer.shards if not item.quarantined)
-        lacking = {item.shard for item in working if item.copies_history}
         directory, sites = self._core.directory.copy(), self._core.topology.sites()
         # it takes seconds with 100,000 queues, and heartbeats must go on
-        found = await asyncio.to_thread(drain_progress, directory, name, key, replicas, sites, lacking=lacking)
+        found = await asyncio.to_thread(drain_progress, directory, name, key, replicas, sites)
         fields = cast("DrainState", asdict(found))
         return {**fields, "drained": found.drained, "safe": found.safe, "evacuated": found.evacuated}

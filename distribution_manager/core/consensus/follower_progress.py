@@ -39,6 +39,8 @@ class Follower:
     """When a probe, a Fence or a Learn was last sent. It is repeated if no answer comes."""
     source: tuple[str, int] = ("", 0)
     """The node that the follower was last asked to copy from, and ``matched`` at that time."""
+    copies_history: bool = False
+    """Its last Appended has said so."""
 
     def leave(self) -> None:
         """The link is down, or the replica is quarantined."""

@@ -25,7 +25,7 @@ import msgspec
 from distribution_manager.core import change_reasons
 from distribution_manager.core.consensus.commit_pacer import Pacer
 from distribution_manager.core.consensus.logged_members import as_logged, corrected
-from distribution_manager.core.consensus.membership_steps import MembershipStep, after
+from distribution_manager.core.consensus.membership_steps import MembershipStep, PromoteLearner, after
 from distribution_manager.core.consensus.replica_removal import ReplicaRemoval
 from distribution_manager.core.consensus.replication_and_commit import Replication
 from distribution_manager.core.consensus.takeover import Takeover
@@ -41,7 +41,13 @@ from distribution_manager.core.etcd.records import (
 from distribution_manager.core.etcd.transactions import Compare, KeyValue, Outcome, Put, Transaction
 from distribution_manager.core.events import RecordRestored
 from distribution_manager.core.failover.succession import can_be_claimed
-from distribution_manager.core.limits import MEMBERSHIP_RETRY_MS, SET_LOGGED_TIMEOUT_MS, SETTLE_AFTER_MS
+from distribution_manager.core.limits import (
+    HISTORY_POLL_MS,
+    HISTORY_WAIT_MS_MAX,
+    MEMBERSHIP_RETRY_MS,
+    SET_LOGGED_TIMEOUT_MS,
+    SETTLE_AFTER_MS,
+)
 from distribution_manager.core.quorum import always_meet, quorum
 from shadowq.protocol.commands import Command, Note, ReplicaSet, Tick
 
@@ -100,6 +106,8 @@ class Membership:
         """When this entry is committed, the owner is woken; 0: no entry is awaited."""
         self._former: tuple[ReplicaId, ...] = ()
         """The former set, while commits need its quorum as well."""
+        self._history_until_ms = self._history_poll_ms = 0
+        """Until when this owner waits for the learner to copy the history, and when it asks again."""
         self.pacer = Pacer(env, replication)
         self.retirement = ReplicaRemoval(replication.shard, env)
 
@@ -241,7 +249,7 @@ class Membership:
             if now_ms - self._asked_ms >= MEMBERSHIP_RETRY_MS:
                 self.revision, self._value = older[1], encode_record(older[0])
             return self._propose(RecordChange(self.record, change_reasons.RESTORED))
-        if self.record.learner and self.record.learner not in self.well:
+        if self.record.learner and not self._awaits_history() and self.record.learner not in self.well:
             self.pacer.wait_for(self.record.learner)
         return self._propose(self._with_new_stores() or self._with_planned_primary())
 
@@ -287,6 +295,25 @@ class Membership:
             self._env.wake(self._shard, self._env.now.monotonic_ms + MEMBERSHIP_RETRY_MS)
         return None
 
+    def _awaits_history(self) -> bool:
+        """Return whether the learner must copy the history before it joins, since its sources may then leave.
+
+        A set with a member that does not keep up gets the learner at once. Only a new entry makes it report again.
+        """
+        replication, learner, now_ms = self._replication, self.record.learner, self._env.now.monotonic_ms
+        follower = replication.followers.get(learner)
+        if follower is None or not follower.copies_history or not all(map(replication.keeps_up, self.record.followers)):
+            return False
+        self._history_until_ms = self._history_until_ms or now_ms + HISTORY_WAIT_MS_MAX
+        if now_ms >= self._history_until_ms:
+            return False
+        if now_ms >= self._history_poll_ms:
+            self._history_poll_ms = now_ms + HISTORY_POLL_MS
+            self._log(Tick())
+            self._env.flush_soon(self._shard)
+        self._env.wake(self._shard, self._history_poll_ms)
+        return True
+
     @property
     def well(self) -> frozenset[str]:
         """Nodes that are linked, keep up, and hold everything that is committed."""
@@ -302,6 +329,8 @@ class Membership:
     def take(self, step: MembershipStep) -> Transaction | None:
         """Propose the step, or return None while a quorum of the new set lacks a committed entry: it must hold them
         all before the set comes into force. Call this only while ``idle``."""
+        if isinstance(step, PromoteLearner) and self._awaits_history():
+            return None
         record, cause = after(step, self.record, self._env.links.incarnation(self.record.learner) or "")
         if self._replication.holds(record.replicas, self._replication.commit_seq):
             return self._propose(RecordChange(record, cause))
@@ -422,6 +451,8 @@ class Membership:
         former = self.record.replicas
         if cause == change_reasons.RESTORED and succeeded:
             self._env.report(RecordRestored(self._shard, self.record))
+        if record.learner != self.record.learner:
+            self._history_until_ms = 0
         self.record, self.revision, self._value, self._change = record, found.mod_revision, found.value, None
         self.log_members(self._replication.last.seq + 1, former)
         return RecordChange(record, cause)

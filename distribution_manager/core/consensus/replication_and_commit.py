@@ -281,6 +281,7 @@ class Replication:
         follower = self.followers.get(node)
         if follower is None or follower.state is _AWAY:
             return False
+        follower.copies_history = message.copies_history
         if message.seq > follower.matched:
             follower.matched = message.seq
             if message.seq >= follower.next_seq:  # its copy from another node has overtaken us

@@ -3,13 +3,13 @@
 Model: a function of the records in etcd and of what nodes report of their replicas.
 Invariants: ``drained`` means that no primary and no owner is left. ``safe`` means that every queue also keeps a quorum,
 even if everything that was drained earlier stops too. So all that is called safe can be stopped together.
-``evacuated`` means that no replica is left either: every queue keeps its redundancy, and that of its history.
+``evacuated`` means that no replica is left either: every queue keeps its redundancy.
 A queue with an unreadable value in etcd counts as not moved and without a quorum.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
@@ -48,7 +48,7 @@ class DrainProgress(msgspec.Struct, frozen=True):
     evacuating: bool
     """Replicas have to leave, too."""
     holding: tuple[str, ...]
-    """Queues with a replica here or a learner, and those that have left but whose history is still being copied."""
+    """Queues with a replica here, or with a learner."""
     without_place: tuple[str, ...]
     """Those of them that no other node can take now."""
     copying: int
@@ -83,18 +83,9 @@ def drain_key(directory: Directory, name: str) -> str | None:
 
 
 def drain_progress(
-    directory: Directory,
-    name: str,
-    key: str,
-    replicas: Replicas,
-    sites: Iterable[Site],
-    *,
-    lacking: Collection[ShardKey] = (),
+    directory: Directory, name: str, key: str, replicas: Replicas, sites: Iterable[Site]
 ) -> DrainProgress:
-    """Return how far a node's or region's drain is. ``key`` comes from ``drain_key``; ``sites`` are all nodes.
-
-    The ``lacking`` shards have a replica that still copies the history.
-    """
+    """Return how far a node's or region's drain is. ``key`` comes from ``drain_key``; ``sites`` are all nodes."""
     of_region = key == region_drain_key(name)
     nodes = {node for node, item in directory.nodes.items() if (item.region if of_region else node) == name}
     managers = {manager for manager, item in directory.managers.items() if of_region and item.region == name}
@@ -129,9 +120,6 @@ def drain_progress(
             well = sum(is_unused or replicas.get(node, {}).get(shard) == "" for node in voters - stopped)
             if well < quorum(len(record.replicas)):
                 without_quorum.add(queue.name)
-        elif shard in lacking and not nodes.isdisjoint(record.outside):
-            holding.add(queue.name)
-            copying += 1
     held_queues = {queue_id_of(shard) for node in nodes for shard in replicas.get(node, {})}
     mark = directory.drains.get(key)
     return DrainProgress(

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from unittest.mock import PropertyMock
 
 import msgspec
 import pytest
 
 from distribution_manager.core.change_reasons import EVACUATED
+from distribution_manager.core.consensus import membership_changes
 from distribution_manager.core.consensus.membership_steps import AddLearner, DropLearner, MembershipStep, PromoteLearner
 from distribution_manager.core.etcd.records import (
     Drain,
@@ -24,6 +26,8 @@ from distribution_manager.core.manager_messages import Verdict
 from distribution_manager.core.moves.drain_progress import DrainProgress, drain_progress
 from distribution_manager.core.placement.placement import Site
 from distribution_manager.core.placement.repair_plan import Situation, next_step
+from shadow_nodes.core.replica_catch_up import Copies
+from shadow_nodes.core.retained_log import RetainedLog
 from shadowq.protocol.commands import Content, Send, shard_key
 from tests.cluster.cluster import QUEUE_ID, SHARD
 from tests.cluster.virtual_cluster import World
@@ -59,12 +63,10 @@ class Evacuation(World):
     def undo(self, key: str) -> None:
         self.etcd.transact(Transaction([], [Remove(key)]))
 
-    def progress(self, key: str, lacking=()) -> DrainProgress:
+    def progress(self, key: str) -> DrainProgress:
         core = self.managers["m3"].core
         replicas = {name: dict.fromkeys(node.core.replicas, "") for name, node in self.nodes.items() if node.alive}
-        return drain_progress(
-            core.directory, key.rpartition("/")[2], key, replicas, core.topology.sites(), lacking=lacking
-        )
+        return drain_progress(core.directory, key.rpartition("/")[2], key, replicas, core.topology.sites())
 
 
 @pytest.mark.parametrize("name", ["a", "c"])
@@ -84,13 +86,27 @@ def test_every_replica_moves_before_the_old_one_leaves(name: str, key_of: Callab
         assert not any(core.planner.repair.missing(leader.shard, leader.record) for leader in core.ownership.leaders())
 
 
-def test_a_region_is_not_evacuated_while_a_new_replica_copies_the_history() -> None:
-    world, key = Evacuation(), region_drain_key("a")
-    world.evacuate(key)
-    world.run(8_000)
-    found = world.progress(key, lacking=set(world.nodes["d"].core.replicas))
-    assert (found.holding, found.copying, found.evacuated) == (("q",), 1, False)
-    assert world.progress(key, lacking={shard_key(99, 0)}).evacuated
+@pytest.mark.parametrize("factor", [0, 2])
+@pytest.mark.parametrize("end", ["copied", "too long", "a member fails"])
+def test_a_learner_copies_the_history_before_it_joins(monkeypatch, factor, end):
+    monkeypatch.setattr(membership_changes, "HISTORY_WAIT_MS_MAX", 20_000)
+    world, lacking = Evacuation(spares="d", factor=factor), PropertyMock(return_value=True)
+    before = world.members
+    monkeypatch.setattr(RetainedLog, "may_lack", lacking, raising=False)
+    monkeypatch.setattr(Copies, "copies_history", lambda *_: lacking())
+    world.evacuate(region_drain_key(before[0]))
+    world.run(10_000)
+    assert world.members == before
+    world.tell("meanwhile")
+    if end == "copied":
+        lacking.return_value = False
+    elif end == "a member fails" and factor:
+        world.crash(before[0])
+    else:
+        world.run(10_000)
+    world.run(6_000)
+    assert len(world.members) == len(before)
+    assert before[0] not in world.members
 
 
 def test_a_region_is_not_evacuated_while_it_holds_a_queue_that_etcd_lacks() -> None:
