@@ -102,9 +102,10 @@ class Codec:
                 problem = error
         if classes is not None:
             named: set[type] = set()
-            with contextlib.suppress(*BAD_VALUE):
-                data = TAGGED + _encode(tagged(value, named=named))
-                return self._checked(value, data, lambda: [*named, *classes()]), True
+            for deep in (False, True):
+                with contextlib.suppress(*BAD_VALUE):
+                    data = TAGGED + _encode(tagged(value, named=named, deep=deep))
+                    return self._checked(value, data, lambda: [*named, *classes()]), True
         raise problem from None
 
     def _checked(self, value: object, data: bytes, classes: Classes = tuple) -> bytes:

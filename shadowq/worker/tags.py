@@ -35,13 +35,21 @@ NAMED = "$named"
 _FACTORIES = (int, float, str, list, set, dict, Decimal)
 
 
-def tagged(value: Any, *, in_model: bool = False, named: set[type] | None = None) -> Any:
-    """With ``named``, it names the outermost records and enums, and adds their classes to that. Raises TypeError."""
+def tagged(value: Any, *, in_model: bool = False, named: set[type] | None = None, deep: bool = False) -> Any:
+    """With ``named``, it names the outermost records and enums, and adds their classes to that. Raises TypeError.
+
+    ``deep`` also names those inside them.
+    """
     kind: Any = type(value)
-    if named is not None and is_custom(kind):
-        named.add(kind)
-        return {NAMED: [f"{module_of(kind)}:{name_of(kind)}", tagged(value)]}
-    inner = partial(tagged, in_model=in_model or is_model(kind), named=named)
+    if named is None or not is_custom(kind):
+        return _unnamed(value, in_model, named, deep)
+    named.add(kind)
+    return {NAMED: [f"{module_of(kind)}:{name_of(kind)}", _unnamed(value, False, named if deep else None, deep)]}
+
+
+def _unnamed(value: Any, in_model: bool, named: set[type] | None, deep: bool) -> Any:
+    kind: Any = type(value)
+    inner = partial(tagged, in_model=in_model or is_model(kind), named=named, deep=deep)
     tag, stored = kind.__name__, value
     if kind is float and not math.isfinite(value):
         raise TypeError(f"JSON has no number {value}. Pass None or a Decimal instead")
@@ -97,7 +105,7 @@ def untagged(stored: Any, make: Callable[[str, Any], object] = lambda _, content
         return {key: untagged(one, make) for key, one in stored.items()}
     ((tag, content),) = stored.items()
     if tag == NAMED:
-        return make(*untagged(content))
+        return make(*untagged(content, make))
     if tag[1:] not in _READERS:
         raise ValueError(f"this release does not know the type tag {excerpt(repr(tag))}")
     return _READERS[tag[1:]](untagged(content, make))

@@ -534,6 +534,33 @@ def test_a_result_never_becomes_a_namesake_from_another_module():
     assert signature_of(NONE, moved).result(text) is moved.DECLINED
 
 
+@dataclasses.dataclass
+class Crate:
+    content: Any
+
+
+class Couple(NamedTuple):
+    left: Any
+    right: Any
+
+
+class Wrapping(pydantic.BaseModel):
+    content: Any
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda: Crate(Crate(Level.LOW)),
+        lambda: Crate({"levels": [Level.LOW], "pair": Couple(1, Crate((2, 3)))}),
+        lambda: Wrapping(content=Crate(Wrapping(content=Level.LOW))),
+    ],
+)
+def test_records_in_untyped_fields_of_an_unannotated_result_arrive(make):
+    signature = Signature("f", make)
+    assert repr(signature.result(signature.result_text(make()))) == repr(make())
+
+
 def test_a_name_alone_makes_no_class():
     text = signature_of(NONE).result_text(make_line())
     assert text.startswith(f'shadowq.tagged: {{"$named":["{__name__}:Line",')
