@@ -162,6 +162,8 @@ class WorkReport(Value, frozen=True):
     """With ``unstarted``: the task itself has asked to wait, so it does not expire meanwhile."""
     may_drop: bool = False
     """With FAIL: a queue without a dead-letter queue drops the task. Otherwise it refuses, since version 6."""
+    must_stay: bool = False
+    """With FAIL: such a queue refuses even if its owner has not yet heard that the cluster works at version 6."""
 
 
 NO_REPORT = "no report: its consumer has died, lost its connection, or let the visibility timeout end"

@@ -37,7 +37,10 @@ ORDERED_REPAIRS = 6
 PERMITTED_REDRIVES = 6
 """A move task returns dead letters only to the queues that its starter may send to (Redrive.permitted)."""
 KEPT_FAILURES = 6
-"""A failed task is dropped only if its worker allows that (WorkReport.may_drop, Refusal.NO_DEAD_LETTER_QUEUE)."""
+"""A failed task is dropped only if its worker allows that (WorkReport.may_drop, Refusal.NO_DEAD_LETTER_QUEUE).
+Otherwise its retention period is renewed."""
+LONG_LEASES = 6
+"""ChangeVisibility keeps a task with a status for any time, in steps of up to 12 hours."""
 NAMED_DUPLICATES = 6
 """The name of a deduplicated send refers to the task that it duplicates (tasks/names.py)."""
 KEPT_COPIES = 6

@@ -458,6 +458,7 @@ class Audit:
             would_drop = report.course is Course.FAIL and not ledger.settings.dead_letter_queue
             must_stay = would_drop and not report.may_drop and ledger.version > 5
             if must_stay and refusal is Refusal.NO_DEAD_LETTER_QUEUE:
+                ledger.renew_failed(message)
                 continue
             if must_stay and refusal is None:
                 ledger.report("leases", f"{message} was dropped, which its worker had not allowed")

@@ -298,6 +298,15 @@ class Ledger:
             max(latest_ms, last_ms) if last_ms > earliest_ms + half_ms else latest_ms,
         )
 
+    def renew_failed(self, message: Message) -> None:
+        """A task that waits for a dead-letter queue has at least half of its period left."""
+        half_ms, (earliest_ms, latest_ms) = self.settings.retention_ms // 2, message.retained_from_ms
+        if message.is_task and not message.dead_letter:
+            earliest_ms = max(earliest_ms, self.now_ms - half_ms)
+        if message.may_be_task and self.now_ms > message.retained_from_ms[0] + half_ms:
+            latest_ms = max(latest_ms, self.now_ms)
+        message.retained_from_ms = earliest_ms, latest_ms
+
     # --- dependencies ----------------------------------------------------------------------------------------------
 
     def waits_for_live_task(self, message: Message) -> bool:

@@ -11,6 +11,7 @@ from shadow_nodes.core.machine.backlog.message import Delivery
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import completion, dequeue, enqueue
 from shadow_nodes.core.machine.tasks.task_index import Task
+from shadowq.protocol import versions
 from shadowq.protocol.commands import ChangeVisibility, Delete, Items, Refusal
 from shadowq.protocol.history import Fate
 from shadowq.protocol.limits import VISIBILITY_TIMEOUT_MAX_MS
@@ -58,9 +59,11 @@ def change_visibility(state: State, command: ChangeVisibility) -> Items | None:
 
     Only the latest receive's handle can do that, while the message is in flight. Since version 2, a standard queue also
     accepts a handle whose timeout has ended, and handles of earlier receives. These can make the message invisible for
-    longer, but never for a shorter time: another consumer may have it now.
+    longer, but never for a shorter time: another consumer may have it now. Since version 6, the 12 hours of a task
+    with a status count from each change, since Celery and Django cannot stop a task whose lease ends.
     """
-    outcomes = [change_one(state, key, number, timeout_ms) for key, number, timeout_ms in command.changes]
+    is_endless = state.version >= versions.LONG_LEASES
+    outcomes = [change_one(state, *change, is_endless=is_endless) for change in command.changes]
     for (key, number, _), progress, refusal in zip(command.changes, command.progress, outcomes, strict=False):
         if progress and refusal is None and state.version >= log_versions.TASKS:
             save_progress(state, key, number, progress)
@@ -75,7 +78,9 @@ def save_progress(state: State, key: int, number: int, progress: str) -> None:
         state.index.progress.put(key, progress)
 
 
-def change_one(state: State, key: int, number: int, timeout_ms: int) -> Refusal | None:  # noqa: PLR0911
+def change_one(  # noqa: PLR0911
+    state: State, key: int, number: int, timeout_ms: int, *, is_endless: bool = False
+) -> Refusal | None:
     now_ms = state.now_ms
     message = state.find(key)
     if message is None or not 1 <= number <= message.delivery.number:
@@ -93,7 +98,8 @@ def change_one(state: State, key: int, number: int, timeout_ms: int) -> Refusal 
             return None
         if delivery.until_ms <= now_ms and not dequeue.may_fly_again(state, message):
             return Refusal.NOT_IN_FLIGHT
-    if until_ms - delivery.last_ms > VISIBILITY_TIMEOUT_MAX_MS:
+    since_ms = now_ms if is_endless and type(message) is Task and message.id else delivery.last_ms
+    if until_ms - since_ms > VISIBILITY_TIMEOUT_MAX_MS:
         return Refusal.VISIBILITY_TOO_LONG
     changed = Delivery(delivery.number, delivery.first_ms, delivery.last_ms, until_ms)
     dequeue.replace_delivery(state, message, changed)

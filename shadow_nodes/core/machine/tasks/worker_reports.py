@@ -61,7 +61,10 @@ def _report_one(state: State, key: int, number: int, report: WorkReport) -> Refu
 def _fail(state: State, message: Message, number: int, report: WorkReport) -> Refusal | None:
     if state.outbox.moving >= OUTBOX_FULL_MESSAGES:
         return Refusal.OUTBOX_FULL
-    if not (state.settings.dead_letter_queue or report.may_drop) and state.version >= versions.KEPT_FAILURES:
+    must_stay = report.must_stay or (not report.may_drop and state.version >= versions.KEPT_FAILURES)
+    if must_stay and not state.settings.dead_letter_queue:
+        if isinstance(message, Task):  # It waits for a dead-letter queue for as long as its workers ask for one.
+            retention.outlast(state, message, state.now_ms)
         return Refusal.NO_DEAD_LETTER_QUEUE
     task = enqueue.as_task(state, message)
     if state.version >= log_versions.TASK_FAILURES and task.reported < number:

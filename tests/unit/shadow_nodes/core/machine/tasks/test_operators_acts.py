@@ -121,12 +121,15 @@ def test_a_cancelled_task_that_still_runs_is_not_listed_copied_or_salvaged() -> 
     assert [one.message.content.body for one in page.found] == ["b"]
 
 
-@pytest.mark.parametrize(("version", "may_drop", "stays"), [(6, False, True), (6, True, False), (5, False, False)])
-def test_a_failed_task_is_dropped_only_on_request(version: int, may_drop: bool, stays: bool) -> None:
+@pytest.mark.parametrize(
+    ("version", "asked", "stays"),
+    [(6, {}, True), (6, {"may_drop": True}, False), (5, {}, False), (5, {"must_stay": True}, True)],
+)
+def test_a_failed_task_is_dropped_only_on_request(version: int, asked: dict[str, bool], stays: bool) -> None:
     shard = Shard()
     shard.do_all(Upgrade(version), Submit([Content("a")]))
     (handle,) = handles(shard.do(Receive(1, LEASE_MS)))
-    outcomes = shard.do(Report([(*handle, WorkReport(Course.FAIL, may_drop=may_drop))])).outcomes
+    outcomes = shard.do(Report([(*handle, WorkReport(Course.FAIL, **asked))])).outcomes
     assert outcomes == [Refusal.NO_DEAD_LETTER_QUEUE if stays else None]
     shard.now += LEASE_MS
     assert bodies(shard.do(Receive(1))) == ["a"] * stays
