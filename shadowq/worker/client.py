@@ -27,7 +27,7 @@ from shadowq.v1 import tasks_pb2 as pb
 from shadowq.v1.order import order_problem
 from shadowq.v1.unique_keys import stored_key
 from shadowq.worker.channels import Channels, ClientError, Manager, client_error, is_throttled, pause_before_retry
-from shadowq.worker.task import ResultUnavailable, text_of
+from shadowq.worker.task import UNSTORABLE, ResultUnavailable, text_of
 from shadowq.worker.tokens import Key, key_from_environment
 
 LOCAL_MANAGERS = "127.0.0.1:9724,127.0.0.1:9725,127.0.0.1:9726"
@@ -376,7 +376,7 @@ def _next_part(tasks: list[pb.NewTask], first: int) -> list[pb.NewTask]:
 def _status(found: pb.TaskStatus) -> Status:
     state = pb.TaskStatus.State.Name(found.state).lower().replace("_", "-")
     failures = tuple(Failure(one.attempt, one.error, one.traceback) for one in found.failures)
-    if found.result.startswith(NO_RESULT):
-        reason = found.result.removeprefix(NO_RESULT)
+    if found.result.startswith(NO_RESULT) or found.reason.startswith(UNSTORABLE):
+        reason = found.result.removeprefix(NO_RESULT) or found.reason
         return _StatusWithoutResult(found.task, found.id, state, reason, found.attempts, found.progress, "", failures)
     return Status(found.task, found.id, state, found.reason, found.attempts, found.progress, found.result, failures)

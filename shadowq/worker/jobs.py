@@ -74,9 +74,10 @@ class Job[R_co]:
         await call_and_await(self._client.target, call)
 
     def _result_in(self, status: Status) -> R_co:
+        result = status.result  # It raises first, since such a dead letter has done its work.
         if status.state != "done":
             raise TaskFailed(status)
-        return self._decode(status.result)
+        return self._decode(result)
 
 
 class Output:

@@ -63,9 +63,12 @@ def done(result: object) -> pb.Report:
     return report
 
 
-def failed(handler: Handler, task: Task, error: BaseException, *, is_last: bool) -> pb.Report:
-    """Return the report for a task that raised ``error``. ``is_last`` says that it has no further attempt."""
-    if isinstance(error, Unstorable):
+def failed(handler: Handler, task: Task, error: BaseException, *, is_last: bool, keeps_results: bool) -> pb.Report:
+    """Return the report for a task that raised ``error``. ``is_last`` says that it has no further attempt.
+
+    A result that its queue would not have kept is no loss, and so makes no dead letter.
+    """
+    if isinstance(error, Unstorable) and not (keeps_results and handler.dead_letters):
         log.error("task %s of %s is done, but has no result: %s", task.id, task.queue, error)
         return pb.Report(done=pb.Done(result=fitted(f"{NO_RESULT}{error}", TEXT_BYTES_MAX)))
     if isinstance(error, Fail):

@@ -19,6 +19,7 @@ from shadowq.client.backoff import Backoff, pauses
 from shadowq.client.identity import worker_name
 from shadowq.client.poison_tasks import is_suspect
 from shadowq.client.tracing import is_traced, span
+from shadowq.protocol.task_options import STATUS_RETENTION
 from shadowq.protocol.tasks import NO_REPORT
 from shadowq.v1 import NOTICE_S
 from shadowq.v1 import tasks_pb2 as pb
@@ -94,6 +95,7 @@ class Run:
         self._declarations: dict[str, Declaration] = {}
         self._retried_s: dict[str, int] = {}
         """What ``protect`` has returned for each handler's queue."""
+        self._without_results: set[str] = set()
         self._unreadable: dict[str, ClientError] = {}
         self._bare: set[str] = set()
         """The queues that would have dropped tasks at their latest notice."""
@@ -155,6 +157,9 @@ class Run:
             elif error.code != "NOT_FOUND":
                 raise
         else:
+            self._without_results.discard(queue)
+            if STATUS_RETENTION not in present:
+                self._without_results.add(queue)
             self._retried_s[queue] = await protect(client, queue, present)
 
     def _notice(self, queue: str, is_protected: bool) -> None:
@@ -329,7 +334,8 @@ class Run:
                 return outcomes.snoozed(error.delay_s)
             is_last = not isinstance(error, Fail) and await self._is_last_attempt(handler, held.task)
             is_last |= not isinstance(error, Retry) and self._has_failed_for_long(held.task)
-            return outcomes.failed(handler, held.task, error, is_last=is_last)
+            keeps_results = held.task.queue not in self._without_results
+            return outcomes.failed(handler, held.task, error, is_last=is_last, keeps_results=keeps_results)
         finally:
             self._slots.release(held)
 

@@ -17,6 +17,9 @@ from shadowq.v1 import RETRY_S_MAX, TEXT_BYTES_MAX
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.v1.texts import NOT_TEXT
 
+UNSTORABLE = "the task has run, but its result cannot be stored: "
+"""Begins the reason of such a dead letter."""
+
 
 def text_of(value: object) -> str:
     """A string as it is; anything else as JSON, also dataclasses and dates. Raises TypeError."""
@@ -47,7 +50,7 @@ def short_text_of(value: object, bytes_max: int = TEXT_BYTES_MAX) -> str:
 
 
 def unstorable(error: Exception | str) -> Unstorable:
-    return Unstorable(f"the task has run, but its result cannot be stored: {error}")
+    return Unstorable(f"{UNSTORABLE}{error}")
 
 
 @dataclass
@@ -118,8 +121,8 @@ class Fail(Exception):
 
 
 class ResultUnavailable(ShadowQError):
-    """The task has succeeded, but what it returned cannot be read unchanged. Do not submit it again."""
+    """The task has run to its end, but what it returned cannot be read unchanged. Do not submit it again."""
 
 
 class Unstorable(Fail):
-    """The task is done nevertheless: a retry or a redrive would repeat the work, and end in the same way."""
+    """The task becomes a dead letter at once: a retry would repeat the work, and end in the same way."""

@@ -230,13 +230,13 @@ def test_values_of_256_kib_that_do_not_compress(characters: range) -> None:
         (lambda: {(1, 2): 3}, "unhashable"),
     ],
 )
-def test_a_task_whose_value_cannot_be_stored_has_succeeded(make: Any, reason: str, caplog: Any) -> None:
+def test_a_task_whose_value_cannot_be_stored_is_a_dead_letter(dev: ShadowQ, make: Any, reason: str) -> None:
     with patch.object(Worker, "_call", return_value=make()) as run, working():
         result = finished(tasks.add.enqueue(1, 2))
-    assert (result.status, result.errors, run.call_count) == ("SUCCESSFUL", [], 1)
+    assert (result.status, result.errors[0].exception_class, run.call_count) == ("FAILED", ReturnValueLost, 1)
     with pytest.raises(ReturnValueLost, match=reason):
         _ = result.return_value
-    assert f"task {result.id} has succeeded, but its return value is not stored" in caplog.text
+    wait_for(lambda: reason in str(dead_letters(dev, "default")), WAIT_S)
 
 
 def test_deferred_and_cancelled_tasks(dev: ShadowQ, url: str) -> None:
@@ -282,6 +282,11 @@ def test_a_failed_task_stays_until_there_is_a_dead_letter_queue(dev: ShadowQ, ca
         with forbidden("SetQueueAttributes"), working():
             assert finished(result).errors[0].exception_class is KeyError
         assert "Set its RedrivePolicy, or allow" in caplog.text
+        for _ in range(2):  # These add up to more than the retention period.
+            dev.advance(10 * 86_400)
+            caplog.clear()
+            with forbidden("SetQueueAttributes"), working():
+                wait_for(lambda: "failed messages stay in default" in caplog.text, WAIT_S)
         dev.advance(PARKED_S)
         with working():
             wait_for(lambda: dead_letters(dev, "default") == ["KeyError: 'once'"], WAIT_S)

@@ -13,6 +13,7 @@ from distribution_manager.service.queue_service import QueueService
 from shadowq import BlockingClient, Client, Fail, ResultUnavailable, Retry, Snooze, TaskFailed, Worker, current_task
 from shadowq_dev.testing import ShadowQ
 from tests.waiting import wait_for
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.usefixtures("shadowq")
 
@@ -110,7 +111,7 @@ async def test_many_large_results_reach_their_jobs_and_children() -> None:
         ((3, 3), "Expected `str`, got `int`"),
     ],
 )
-async def test_a_task_whose_result_cannot_be_stored_has_succeeded(
+async def test_a_task_whose_result_cannot_be_stored_is_a_dead_letter(
     shadowq: ShadowQ, arguments: tuple[Any, int], text: str
 ) -> None:
     runs.clear()
@@ -119,9 +120,12 @@ async def test_a_task_whose_result_cannot_be_stored_has_succeeded(
     await app.drain()
     with pytest.raises(ResultUnavailable, match=text):
         job.result()
-    with pytest.raises(TaskFailed, match=f"needs the result of task {job.id}: .*{text}"):
-        reader.result()
-    assert (job.status().state, follower.result(), runs) == ("done", "a", [arguments[1], 1])
+    for later in (follower, reader):
+        with pytest.raises(TaskFailed, match=f"dependency {job.id}: dead-lettered"):
+            later.result()
+    assert (job.status().state, runs) == ("dead-lettered", [arguments[1]])
+    wait_for(lambda: len(shadowq.messages(f"{job.queue}-dead")) == 3, 30)
+    assert text in str(shadowq.messages(f"{job.queue}-dead"))
 
 
 def test_the_results_of_a_batch_fit_into_one_operation() -> None:

@@ -29,6 +29,15 @@ from tests.workers.handlers import in_process
 LATER = Backoff(600, 600)
 
 
+async def test_a_result_that_the_queue_would_not_keep_makes_no_dead_letter(client: Client) -> None:
+    app = Worker()
+    app.task("plain")(lambda _: object())
+    await client.create_queue("plain")
+    await client.submit("plain", "x")
+    await app.drain(client)
+    assert await client.counts("plain") == await client.counts("plain-dead") == (0, 0, 0)
+
+
 async def test_how_tasks_end(client: Client, shadowq: ShadowQ) -> None:
     app = Worker()
 
@@ -53,8 +62,8 @@ async def test_how_tasks_end(client: Client, shadowq: ShadowQ) -> None:
     odd = unstored + "Encoding objects of type object is unsupported"
     ended = [
         ("done", 1, '{"n":1}'),
-        ("done", 1, huge),
-        ("done", 1, odd),
+        ("dead-lettered", 1, huge),
+        ("dead-lettered", 1, odd),
         ("dead-lettered", 1, "because?"),
     ]
     waits, dependent = ("delayed", 1, "backoff"), ("dead-lettered", 0, "dependency fails: dead-lettered")
@@ -69,7 +78,7 @@ async def test_how_tasks_end(client: Client, shadowq: ShadowQ) -> None:
         await app.drain(client)
     assert await states() == [*ended, *[("dead-lettered", 3, "received too often")] * 2, waits, dependent]
     assert (await client.status("q", "breaks")).progress == "+++"
-    wait_for(lambda: len(shadowq.messages("dead")) == 4, 30)
+    wait_for(lambda: len(shadowq.messages("dead")) == 6, 30)
 
 
 @pytest.mark.parametrize("store", [NewTask, Task("").save])

@@ -62,7 +62,7 @@ class TaskAbandoned(exceptions.TaskException):
 
 
 class ReturnValueLost(exceptions.TaskException, ValueError):
-    """The task has succeeded, but its return value could not be stored."""
+    """The task has run to its end, but its return value could not be stored."""
 
 
 class _TaskResult(base.TaskResult):
@@ -72,6 +72,8 @@ class _TaskResult(base.TaskResult):
 
     @property
     def return_value(self) -> Any:
+        if self.errors and self.errors[-1].exception_class_path == f"{__name__}.{ReturnValueLost.__name__}":
+            raise ReturnValueLost(self.errors[-1].traceback)
         if isinstance(value := super().return_value, ReturnValueLost):
             raise ReturnValueLost(*value.args)
         return value

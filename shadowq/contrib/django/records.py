@@ -54,7 +54,10 @@ class Call(msgspec.Struct, frozen=True):
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """``error``: the path of the exception's class, or "" after a success. ``lost``: why a success has no value."""
+    """``error``: the path of the exception's class, or "" after a success.
+
+    ``lost``: why a success has no value. Only workers of release 0.5 store that.
+    """
 
     finished: float
     value: Any = None

@@ -27,7 +27,7 @@ from msgspec.structs import replace
 
 from shadowq.client.poison_tasks import is_suspect
 from shadowq.client.tracing import consumer_span
-from shadowq.contrib.django.backend import ShadowQBackend, TaskAbandoned
+from shadowq.contrib.django.backend import ReturnValueLost, ShadowQBackend, TaskAbandoned
 from shadowq.contrib.django.framework import base, normalize_json, signals
 from shadowq.contrib.django.records import Call, Outcome, decode
 from shadowq.contrib.lease_renewal import LeaseRenewer
@@ -37,8 +37,7 @@ from shadowq.contrib.relay_sender import sender
 from shadowq.contrib.sqs_client import ThrottledError, UnavailableError
 from shadowq.outbox import rows
 from shadowq.outbox.relay import relaying
-from shadowq.v1 import DEPLOY_S_MAX, ERROR_BYTES_MAX
-from shadowq.v1.texts import fitted
+from shadowq.v1 import DEPLOY_S_MAX
 
 UNKNOWN_TASK_PAUSE_S: Final = 60
 """During a deployment, a newer worker may know the task."""
@@ -140,13 +139,16 @@ class Worker:
                 raise TaskAbandoned(f"Its worker was lost in each of {len(call.attempts)} attempts.")
             with consumer_span(call.path, call.trace):
                 value = self._call(task, call)
+            outcome, result = _success(value)
         except BaseException as error:  # Django logs the exception that is being handled
             now_s, failure = time.time(), Failure.of(error)
             self._leases.fail(delivery, failure, replace(call, parked=(now_s, *failure)).progress())
             self._leases.flush()
             self._announce(task, call, Outcome.failure(now_s, failure))
         else:
-            self._finish(delivery, task, call, Outcome(time.time(), value))
+            self._leases.finish(delivery, result)
+            self._leases.flush()  # before the next task, which may kill the process
+            self._announce(task, call, outcome)
 
     def _record_attempt(self, delivery: Delivery, earlier: Call) -> Call:
         """Waits throttling out: a task that went back could become a dead letter without ever having run."""
@@ -167,21 +169,17 @@ class Worker:
         context = [base.TaskContext(task_result=result)] if task.takes_context else []
         return task.call(*context, *result.args, **result.kwargs)
 
-    def _finish(self, delivery: Delivery, task: Any, call: Call, outcome: Outcome) -> None:
-        """A task that has succeeded ends here, whatever becomes of its return value."""
-        try:
-            outcome = replace(outcome, value=normalize_json(outcome.value))
-            result = outcome.result()
-        except Exception as error:
-            outcome = Outcome(outcome.finished, lost=fitted(str(error) or repr(error), ERROR_BYTES_MAX))
-            log.error("task %s has succeeded, but its return value is not stored: %s", call.id, outcome.lost)
-            result = outcome.result()
-        self._leases.finish(delivery, result)
-        self._leases.flush()  # before the next task, which may kill the process
-        self._announce(task, call, outcome)
-
     def _announce(self, task: Any, call: Call, outcome: Outcome) -> None:
         signals.task_finished.send_robust(type(self._backend), task_result=self._backend.result_of(task, call, outcome))
+
+
+def _success(value: object) -> tuple[Outcome, str]:
+    """Returns the outcome, and the text that stores it. Raises ReturnValueLost."""
+    try:
+        outcome = Outcome(time.time(), normalize_json(value))
+        return outcome, outcome.result()
+    except Exception as error:
+        raise ReturnValueLost(f"The task has run, but its return value cannot be stored: {error}") from None
 
 
 def _is_recent(call: Call) -> bool:
