@@ -116,6 +116,8 @@ class Queues:
         self.managers = managers
         self.regions: dict[str, str] = {}
         """The REGIONS of each queue that was prepared."""
+        self.receives_max: dict[str, int] = {}
+        """The maxReceiveCount of each queue that was prepared, or 0 if it had none."""
         self._asked = {name: _attribute_text(value) for name, value in attributes.items()}
         self._needed = {name: str(value) for name, value in {"UniqueSeconds": UNIQUE_S, **needed}.items()}
         self._rules_until: dict[str, tuple[tuple[str, ...], float]] = {}
@@ -146,6 +148,7 @@ class Queues:
         try:
             present = self.attributes(queue, "All", REGIONS, *self._needed, *wanted)
             self.regions[queue] = (present | wanted).get(REGIONS, "")
+            self.receives_max[queue] = redrive_in((present | wanted).get("RedrivePolicy", ""))[1]
             self.add_dead_letter_queue(queue)  # first, since a queue's regions may not be fewer than its dead letters'
             changes = {name: text for name, text in self._needed.items() if name not in present}
             changes |= {name: text for name, text in wanted.items() if text != present.get(name, "")}
@@ -206,6 +209,16 @@ class Queues:
     def delete(self, queue: str) -> None:
         with contextlib.suppress(NoSuchQueueError):
             self.managers.call("DeleteQueue", QueueUrl=queue)
+
+    def purge(self, queue: str) -> bool:
+        """Returns False if the last purge is too recent."""
+        try:
+            self.managers.call("PurgeQueue", QueueUrl=queue)
+        except RefusedError as error:
+            if error.code != "PurgeQueueInProgress":
+                raise
+            return False
+        return True
 
     def attributes(self, queue: str, *names: str) -> dict[str, str]:
         answer = self.managers.call("GetQueueAttributes", QueueUrl=queue, AttributeNames=names)

@@ -11,6 +11,7 @@ from unittest.mock import Mock
 import pytest
 from celery import Celery
 
+from shadowq import redrive_policy
 from shadowq.contrib.kombu import celery_worker
 from shadowq.contrib.queues import PROGRESS
 from shadowq_dev.testing import ShadowQ
@@ -129,6 +130,21 @@ def test_a_task_with_late_acknowledgements_crashes_five_times(
     wait_for(lambda: len(workers.who_ran("kill")) == 5 and (dev.advance(5) or dead_letters(dev, "celery")), WAIT_S)
     assert errors(dev, url, 1) == [LOST]
     assert (result.state, len(workers.who_ran("kill"))) == ("FAILURE", 5)
+
+
+def test_a_task_that_is_requeued_at_its_last_receive_has_failed_and_a_revoke_lasts(
+    dev: ShadowQ, url: str, app: Celery, workers: Workers
+) -> None:
+    queues = queues_at(url)
+    queues.create("celery-dead")
+    queues.create("celery")
+    queues.change("celery", {"RedrivePolicy": redrive_policy("celery-dead", 3)})
+    start(workers, "a", url, f"--pool solo {ALONE}", result_backend=url)
+    result = app.send_task("misbehave", ["requeue"])
+    assert errors(dev, url, 1) == ["celery.exceptions.Reject"]
+    assert (result.state, len(workers.who_ran("requeue"))) == ("FAILURE", 3)
+    app.control.revoke("later", reply=True, limit=1, timeout=WAIT_S)
+    assert app.send_task("revoked_after", [365 * 86_400]).get(WAIT_S) == ["later"]
 
 
 def test_a_warm_shutdown_waits_for_a_task_that_has_just_reached_its_process(

@@ -8,6 +8,7 @@ import itertools
 import json
 import pickle
 import random
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from copy import deepcopy
@@ -263,6 +264,20 @@ def test_a_death_or_an_outage_at_any_call_loses_no_body(
         app.backend.get_state("task")
 
 
+def test_a_chord_from_the_outbox_fails_once_it_has_outlasted_its_results(dev: ShadowQ, app: Celery) -> None:
+    body = app.signature("body", task_id="body")
+    with patch("shadowq.outbox.transactions.is_open", return_value=True):
+        app.backend.apply_chord(("chord", [app.AsyncResult(one) for one in "ab"]), body)
+    app.backend.mark_as_done("a", "A", Context(id="a", group="chord", chord=body))
+    assert app.AsyncResult("body").state == "PENDING"
+    dev.advance(86_401)
+    with patch("shadowq.contrib.celery.chords.time") as clock:
+        clock.time.return_value = time.time() + 86_401
+        app.backend.mark_as_done("b", "B", Context(id="b", group="chord", chord=body))
+    with pytest.raises(ChordError, match="raise result_chord_expires"):
+        app.AsyncResult("body").get(0)
+
+
 @pytest.mark.parametrize("reason", ["Dependency a raised KeyError", "Callback error", "raise result_chord_expires"])
 def test_a_chord_that_fails_says_why(dev: ShadowQ, app: Celery, reason: str) -> None:
     begin_chord(app, "a", "b")
@@ -293,6 +308,9 @@ def test_with_tls_and_keys_a_result_that_is_too_large_fails_its_task(cluster: Lo
             chord([too_large, too_large.clone()], app.signature("collect"), app=app).delay().get(WAIT_S)
     with client(url_of(cluster, SENDER)) as app, pytest.raises(ImproperlyConfigured, match=QUEUE):
         app.AsyncResult("task").get(0)
+    command, wrong = ["celery", "--app", "tests.contrib.apps.celery_app", "worker", "-Psolo"], url_of(cluster, "ALL:no")
+    assert workers.start("b", command, {"result_backend": wrong}, CELERY_BROKER_URL=url).wait(WAIT_S) == 1
+    assert f"The result backend cannot use the queue {QUEUE}" in workers.log("b")
 
 
 @pytest.mark.cluster

@@ -6,6 +6,7 @@ import time
 from collections.abc import Iterator
 from decimal import Decimal
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from amqp.exceptions import NotFound, PreconditionFailed
@@ -167,6 +168,30 @@ def test_a_rejected_message_is_a_dead_letter(dev: ShadowQ, url: str, one: Connec
     one.Producer().publish("x", routing_key="q")
     queue.get().reject()
     wait_for(lambda: is_empty(queues_at(url), "q") and dead_letters(dev, "q") == wanted, WAIT_S)
+
+
+def test_a_lease_lasts_beyond_twelve_hours_unless_the_message_is_no_task(dev: ShadowQ, url: str) -> None:
+    queues = queues_at(url)
+    queues.managers.call("CreateQueue", QueueName="q")
+    queues.managers.call("SendMessage", QueueUrl="q", MessageBody="plain")
+    queues.send("q", "task", {})
+    handles = {one.body: one.handle for one in queues.receive("q", 10, 43_200)}
+    dev.advance(40_000)
+    with pytest.raises(RefusedError, match="beyond the limit"):
+        queues.save_progress("q", handles["plain"], "begun", 43_200)
+    queues.save_progress("q", handles["task"], "begun", 43_200)
+    dev.advance(40_000)
+    assert [one.body for one in queues.receive("q", 10, 60)] == ["plain"]
+
+
+def test_a_second_purge_removes_delayed_tasks_too(dev: ShadowQ, url: str, one: Connection) -> None:
+    queue = declared(one, "q")
+    with patch("shadowq.contrib.kombu.channel.time") as clock:
+        clock.sleep = lambda _: dev.advance(20)
+        for _ in range(2):
+            one.Producer().publish("waiting", routing_key="q")
+            one.Producer().publish("delayed", routing_key="q", DelaySeconds=3600)
+            assert (queue.purge(), is_empty(queues_at(url), "q")) == (2, True)
 
 
 def test_without_a_dead_letter_queue_a_rejected_message_stays_and_is_not_handed_out(

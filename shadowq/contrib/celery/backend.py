@@ -10,12 +10,13 @@ import contextlib
 import functools
 import logging
 import math
+import time
 import uuid
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from celery import states
+from celery import signals, states
 from celery.app.backends import by_url
 from celery.backends.base import KeyValueStoreBackend
 from celery.canvas import group, maybe_signature
@@ -113,7 +114,7 @@ class Backend(KeyValueStoreBackend):
         group_id, results = header_result_args
         header = [_header_of(one) for one in results]
         if transactions.is_open() and len(list(task_ids(header))) <= CARRIED_TASKS_MAX:
-            body.options[CARRIED] = {group_id: (uuid.uuid4().hex, header)}
+            body.options[CARRIED] = {group_id: (uuid.uuid4().hex, header, time.time())}
         else:
             Run.begin(self._store, self.get_key_for_chord(group_id), header)
 
@@ -166,6 +167,18 @@ class Backend(KeyValueStoreBackend):
             return BACKOFF.after(retries + 1)
 
         return retry_over_time(confined, OperationalError, errback=pause_s, max_retries=self.max_retries)
+
+
+@signals.worker_ready.connect  # type: ignore[untyped-decorator]
+def _check_key(sender: Any, **_: object) -> None:
+    """Stops a worker before it runs tasks whose results it could not store. Celery would only log an error."""
+    try:
+        if isinstance(backend := sender.app.backend, Backend) and not sender.app.conf.task_ignore_result:
+            with contextlib.suppress(OperationalError):
+                backend.get("any key")
+    except ImproperlyConfigured as error:
+        log.critical("%s", error)
+        raise SystemExit(1) from None
 
 
 def _require_commit(result: Any) -> None:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import functools
 import json
 import random
+import time
 import uuid
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -47,10 +48,13 @@ class Run:
         store.put(key, run_id.encode())
 
     @classmethod
-    def carried(cls, store: Store, run_id: str, header: Header) -> Run:
-        """Return a run whose tasks carry its header, since its sender could not wait for the store."""
+    def carried(cls, store: Store, run_id: str, header: Header, began_unix_s: float) -> Run | None:
+        """Return a run whose tasks carry its header, since its sender could not wait for the store.
+
+        None: it has expired, as a stored header would have, and so may its first parts.
+        """
         store.put(f"{run_id} header", json.dumps(header).encode(), overwrite=False)
-        return cls(store, run_id)
+        return cls(store, run_id) if time.time() < began_unix_s + store.kept_s else None
 
     @classmethod
     def find(cls, store: Store, key: str) -> Run | None:

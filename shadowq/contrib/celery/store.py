@@ -49,6 +49,8 @@ class Store:
         self._queues = Queues(managers, {})
         self._queue = self._queues.name_for(QUEUE)
         self._lifetime_s = lifetime_s
+        self.kept_s = lifetime_s
+        """For how long the queue keeps values. It is known after the first write."""
         self._prepared = False
 
     def confine(self, regions: str) -> None:
@@ -145,7 +147,7 @@ class Store:
                 raise RefusedError(f"Set its attributes to {changes}, or allow SetQueueAttributes: {error}") from error
         if regions:  # for the case that the queue is deleted
             self._regions = (found | wanted)[REGIONS]
-        self._prepared = True
+        self.kept_s, self._prepared = int(wanted[LIFETIMES[0]]), True
 
     @contextlib.contextmanager
     def _celery_errors(self) -> Iterator[None]:

@@ -35,6 +35,7 @@ from shadowq.contrib.kombu.session import Session
 from shadowq.contrib.queues import PROGRESS, REGIONS_PROPERTY, Delivery, Failure, Queues
 from shadowq.outbox import rows, transactions
 from shadowq.outbox.relay import relaying
+from shadowq.protocol.dead_letter_queues import RECEIVES_MAX
 from shadowq.protocol.errors import ConfigError, ShadowQError
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 from shadowq.protocol.tasks import REDRIVEN
@@ -149,9 +150,14 @@ class _OwningRequest(_CeleryRequest):
         super().send_event(type, **fields)
 
     def reject(self, requeue: bool = False) -> None:
-        """After an acknowledgement, Celery neither requeues a task nor stores its failure."""
-        self._is_stranded = requeue and self.acknowledged
-        if requeue and not self.acknowledged:
+        """After an acknowledgement, Celery neither requeues a task nor stores its failure.
+
+        After its last receive, the queue would make a dead letter of it, and nobody would store that failure either.
+        """
+        receives_max = self._channel.session.queues.receives_max.get(self._delivery.queue) or RECEIVES_MAX
+        self._is_stranded = requeue and (self.acknowledged or self._delivery.receive_count >= receives_max)
+        requeue = requeue and not self._is_stranded
+        if requeue:
             self._leases.give_back(self._delivery)
         super().reject(requeue)
 
@@ -302,6 +308,8 @@ def install() -> None:
     for name in ("on_decode_error", "on_invalid_task", "on_unknown_message", "on_unknown_task"):
         setattr(Consumer, name, _failing(getattr(Consumer, name)))
     ApplyResult.discard = _discard_unless_sent
+    if "CELERY_WORKER_REVOKE_EXPIRES" not in os.environ:  # A task may wait for longer than Celery's three hours.
+        state.revoked.expires = 0
     signals.task_prerun.connect(_save_beginning)
     signals.worker_ready.connect(_start_relays)
     signals.worker_shutdown.connect(_stop_relays)

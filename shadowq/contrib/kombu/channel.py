@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import sys
+import time
 import uuid
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -41,6 +42,7 @@ PARKED: Final = "failed:"
 """Begins the progress of a parked message (lease_renewal.py). Its Failure follows, in JSON."""
 QUEUE_ARGUMENTS: Final = ("x-expires", "x-max-priority", "x-message-ttl", "x-queue-type")
 """Every queue has priorities, and is replicated."""
+PURGE_PAUSE_S: Final = 1.0
 
 log = logging.getLogger(__name__)
 
@@ -186,16 +188,16 @@ class Channel(virtual.Channel):
         name, queues, leases = self._name(queue), self.session.queues, self.session.leases
         leases.flush()
         count = queues.count(name, delayed_too=True)
-        try:
-            if count:
-                queues.managers.call("PurgeQueue", QueueUrl=name)
-        except RefusedError as error:
-            if error.code != "PurgeQueueInProgress":
-                raise
-            # SQS allows one purge in a minute
-            count = sum(1 for _ in zip(range(count), iter(lambda: self.basic_get(queue, True), None), strict=False))
-            leases.flush()
-        return count
+        if not count or queues.purge(name):
+            return count
+        # SQS allows one purge in a minute. Only tasks that cannot be received have to wait for the next.
+        taken = sum(1 for _ in zip(range(count), iter(lambda: self.basic_get(queue, True), None), strict=False))
+        leases.flush()
+        while taken < count and (left := queues.count(name, delayed_too=True)):
+            if queues.purge(name):
+                return taken + left
+            time.sleep(PURGE_PAUSE_S)
+        return taken
 
     @amqp_errors()
     def queue_bind(self, queue: str, exchange: str = "", routing_key: str = "", *_: Any, **__: Any) -> None:

@@ -7,6 +7,7 @@ import time
 
 from celery import Celery, signals
 from celery.exceptions import Ignore, Reject, WorkerShutdown
+from celery.worker import state
 from kombu.asynchronous import get_event_loop
 from opentelemetry import trace
 from opentelemetry.instrumentation.celery import CeleryInstrumentor
@@ -58,6 +59,12 @@ def hold(self, name):
 @app.task(name="repeat")
 def repeat(text, times):
     return text * times
+
+
+@app.task(name="revoked_after")
+def revoked_after(seconds):
+    state.revoked.purge(time.monotonic() + seconds)
+    return list(state.revoked)
 
 
 @app.task(name="collect")
