@@ -19,10 +19,12 @@ from distribution_manager.core.queue_config.queue_attributes import (
     redrive_policy,
     region_names,
 )
+from distribution_manager.core.queue_config.task_attributes import RATES
 from distribution_manager.service.errors import InvalidAttributeError
 from distribution_manager.service.queue_lookup import QueueFinder
 from shadowq.protocol import versions
 from shadowq.protocol.dead_letter_queues import dead_letter_queue_name
+from shadowq.protocol.rates import has_period
 
 ANY_ACCOUNT = "000000000000"
 """It is the default of --account-id. ShadowQ's clients, which know no account, write it into ARNs."""
@@ -61,6 +63,9 @@ class HonouredSettings(QueueFinder):
             )
         if (name := next(filter(attributes.get, (HISTORY, ARCHIVE)), "")) and not self.supports(versions.HISTORY):
             raise InvalidAttributeError(name, "It needs a cluster at version 6: run shadowq upgrade --finish.")
+        for name in () if self.supports(versions.RATE_PERIODS) else RATES:
+            if has_period(attributes.get(name)):
+                raise InvalidAttributeError(name, "Its period needs cluster version 6: run shadowq upgrade --finish.")
         for name in ("RedrivePolicy", "RedriveAllowPolicy"):
             for account in _ACCOUNT_IN_ARN.findall(attributes.get(name) or ""):
                 if account != ANY_ACCOUNT and self.is_foreign(account):

@@ -17,6 +17,7 @@ from distribution_manager.core.queue_config.schedule_attributes import (
 from distribution_manager.core.queue_config.task_attributes import (
     COPY_TO,
     LIMITS,
+    RATES,
     TASK_CHOICES,
     TASK_NUMBERS,
     subscribers_of,
@@ -25,6 +26,7 @@ from distribution_manager.service.errors import InvalidAttributeError
 from shadowq.protocol import message_rules
 from shadowq.protocol.errors import InvalidMessageError
 from shadowq.protocol.option_validation import with_options
+from shadowq.protocol.rates import RATE_FORM, rate_of
 from shadowq.protocol.task_options import KEEP_ORIGINALS, own_name
 from shadowq.protocol.tasks import NO_OPTIONS
 from shadowq.protocol.text_validation import is_name, is_queue_name, is_xml_text, utf8_length
@@ -50,10 +52,16 @@ def check_value(name: str, text: str) -> str:
     """Returns the text that is stored. Raises InvalidAttributeError."""
     if not is_xml_text(text) or utf8_length(text) > TEXT_BYTES_MAX:
         raise InvalidAttributeError(name, f"Must be at most {TEXT_BYTES_MAX} bytes of characters that XML allows.")
+    hint = " To stop deliveries, set Paused to true." if name in LIMITS and text == "0" else ""
+    if name in RATES:
+        try:
+            rate_of(text)
+        except ValueError:
+            raise invalid(name, text, f"Must be {RATE_FORM}, or empty to remove the attribute.{hint}") from None
+        return text.lstrip("0")
     if name in TASK_NUMBERS:
         low, high = TASK_NUMBERS[name]
         if not (text.isascii() and text.isdigit() and low <= int(text) <= high):
-            hint = " To stop deliveries, set Paused to true." if name in LIMITS and text == "0" else ""
             raise invalid(
                 name, text, f"Must be an integer from {low} to {high}, or empty to remove the attribute.{hint}"
             )

@@ -77,10 +77,11 @@ class Action(enum.Enum):
 
 
 class Limits(Value, frozen=True):
-    """How many messages may be in flight, and how many may be received in any second. 0: no limit."""
+    """How many messages may be in flight, and how many may be received in any ``period_ms``. 0: no limit."""
 
     in_flight: int = 0
-    per_second: int = 0
+    receives: int = 0
+    period_ms: int = 1_000
 
 
 NO_LIMITS = Limits()

@@ -19,7 +19,7 @@ ORIGINS_BYTES_MAX = 2_200
 class Record:
     """The attribute Declarations. The hashes of ``history`` are its only words without a colon, and come last.
 
-    ``note`` is HASH:MAX_IN_FLIGHT:MAX_RATE of the current code, so a limit with another value was set by an operator.
+    ``note`` is HASH:LIMIT:LIMIT:… of the current code, so a limit with another value was set by an operator.
     ``roll`` identifies the latest roll call, and ``called`` is what it still lists. ``origins`` has each function's
     module, and the hash of the code that has declared it.
     """

@@ -34,7 +34,9 @@ from shadowq.worker.declaration_record import Record, names_in
 
 SCHEDULE_PREFIX = "Schedule.function-"
 DECLARATIONS_MAX = 10
-LIMITS = ("MaxInFlight", "MaxRate")
+GROUP_LIMITS = ("MaxInFlightPerGroup", "MaxRatePerGroup")
+"""Code of release 0.5 declares none of these."""
+LIMITS = ("MaxInFlight", "MaxRate", *GROUP_LIMITS)
 ANSWER_S = 2 * NOTICE_S + 1
 """A worker has the time to answer twice, since another worker's answer may overwrite its first."""
 ROLL_PAUSE_S_MAX = 60.0
@@ -47,7 +49,7 @@ log = logging.getLogger("shadowq.worker")
 
 @dataclass(frozen=True)
 class Declaration:
-    """``attributes``: each as JSON; "" for one that the queue must not have. ``shapes``: see ``Signature.shape``."""
+    """``attributes``: each as text; "" for one that the queue must not have. ``shapes``: see ``Signature.shape``."""
 
     queue: str
     dead_letter_queue: str
@@ -206,7 +208,8 @@ class Declaration:
             return list(LIMITS)
         noted, *limits = record.note.split(":")
         pairs = zip(LIMITS, limits, strict=False) if noted == record.history[-1] else ()
-        return [name for name, text in pairs if text == self.attributes.get(name, "")]
+        declared = dict.fromkeys(GROUP_LIMITS, "") | dict(pairs)
+        return [name for name, text in declared.items() if text == self.attributes.get(name, "")]
 
     async def _present(self, client: Client) -> dict[str, str]:
         try:
@@ -255,5 +258,5 @@ def _changes(present: dict[str, str], wanted: dict[str, str]) -> dict[str, str]:
 
 
 def _meaning(text: str) -> object:
-    value = json.loads(text or "null")
+    value = json.loads(text) if text.startswith("{") else text
     return redrive_in(text) if isinstance(value, dict) and "deadLetterTargetArn" in value else value

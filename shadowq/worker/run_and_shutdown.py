@@ -19,6 +19,7 @@ from shadowq.client.backoff import Backoff, pauses
 from shadowq.client.identity import worker_name
 from shadowq.client.poison_tasks import is_suspect
 from shadowq.client.tracing import is_traced, span
+from shadowq.protocol.rates import has_period
 from shadowq.protocol.task_options import STATUS_RETENTION
 from shadowq.protocol.tasks import NO_REPORT
 from shadowq.v1 import NOTICE_S
@@ -45,8 +46,8 @@ REFUSED_PAUSE_S = 60.0
 """A running worker waits so long before it repeats a change of settings that was refused."""
 IDLE_LOOK_S = 0.01
 HELD_UP_LOOKS = 25
-"""Tasks in a paused queue or behind a delayed FIFO head count as waiting, but never arrive. After this many looks
-without a change, a drain checks for these two causes."""
+"""Tasks in a paused queue, behind a delayed FIFO head or beyond a rate with a period count as waiting, but do not
+arrive. After this many looks without a change, a drain checks for these causes."""
 RATE_LOOKS = round(1 / IDLE_LOOK_S)
 """A queue with a rate limit gets this many more looks, since it holds tasks back for a second."""
 PASS_ON_S = 5
@@ -256,9 +257,9 @@ class Run:
         if counts.in_flight or not counts.waiting or looks < HELD_UP_LOOKS:
             return not (counts.waiting or counts.in_flight)
         attributes = await self.client.attributes(queue)
-        has_rate = any(name.startswith("MaxRate") for name in attributes)
-        has_delayed_head = counts.delayed > 0 and queue.endswith(".fifo")
-        return "Paused" in attributes or (has_delayed_head and looks >= HELD_UP_LOOKS + (RATE_LOOKS if has_rate else 0))
+        rates = [text for name, text in attributes.items() if name.startswith("MaxRate")]
+        may_wait_long = any(map(has_period, rates)) or (counts.delayed > 0 and queue.endswith(".fifo"))
+        return "Paused" in attributes or (may_wait_long and looks >= HELD_UP_LOOKS + (RATE_LOOKS if rates else 0))
 
     async def _give_back(self, links: list[asyncio.Task[None]]) -> None:
         self._over.set()

@@ -12,6 +12,7 @@ from shadowq.client.backoff import Backoff
 from shadowq.outbox import rows
 from shadowq.outbox.relay import relaying
 from shadowq.protocol.dead_letter_queues import dead_letter_queue_name
+from shadowq.protocol.rates import rate_of
 from shadowq.worker.client import Client
 from shadowq.worker.django_connections import borrowing_test_connections
 from shadowq.worker.functions import Queue
@@ -19,7 +20,7 @@ from shadowq.worker.handler import DEFAULT_BACKOFF, Handler, check_function, che
 from shadowq.worker.hooks import AroundHook, Hooks, StartHook, check_hook
 from shadowq.worker.in_outbox import relay_for_drain, sender
 from shadowq.worker.monkey_patching import refuse_gevent
-from shadowq.worker.queue_declarations import Declaration
+from shadowq.worker.queue_declarations import LIMITS, Declaration
 from shadowq.worker.run_and_shutdown import Middleware, Run
 from shadowq.worker.task import Task
 
@@ -95,16 +96,24 @@ class Worker:
         *,
         dead_letter_queue: str = "",
         max_in_flight: int | None = None,
-        max_rate: int | None = None,
+        max_rate: int | str | None = None,
+        max_in_flight_per_group: int | None = None,
+        max_rate_per_group: int | str | None = None,
         results_s: int = RESULTS_S,
         weight: int = 1,
         process: bool = False,
     ) -> Queue:
-        """Declares a queue for functions: docs/functions.md. The limits are for all workers together."""
+        """Declares a queue for functions: docs/functions.md. The limits are for all workers together.
+
+        A rate counts per second, unless it names a period, as "20/minute" does.
+        """
         check_range("weight", weight, 1, v1.WEIGHT_MAX)
         if name in self.handlers:
             raise ValueError(f"queue {name} has a handler already")
-        numbers = {"MaxInFlight": max_in_flight, "MaxRate": max_rate, "StatusRetentionSeconds": results_s}
+        for rate in {max_rate, max_rate_per_group} - {None}:
+            rate_of(str(rate))
+        limits = max_in_flight, max_rate, max_in_flight_per_group, max_rate_per_group
+        numbers = {**dict(zip(LIMITS, limits, strict=True)), "StatusRetentionSeconds": results_s}
         attributes = {attribute: "" if number is None else str(number) for attribute, number in numbers.items()}
         queue = Queue(Declaration(name, dead_letter_queue or dead_letter_queue_name(name), attributes), weight, process)
         self.queues[name], self.handlers[name] = queue, queue.fallback

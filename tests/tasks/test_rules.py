@@ -316,3 +316,28 @@ def test_a_bad_queue_attribute_is_named_and_nothing_changes(sqs: Any) -> None:
         with pytest.raises(ClientError, match=f"InvalidAttributeValue.*Value .+ {name} .*{allowed}"):
             queue.set(**attributes)
         assert "Attributes" not in sqs.get_queue_attributes(QueueUrl=queue.url, AttributeNames=[name])
+
+
+def test_rates_with_a_period(dev: ShadowQ, sqs: Any) -> None:
+    queue = Queue(sqs, MaxRate="3/hour", MaxRatePerGroup="1/10minutes", VisibilityTimeout=43_200)
+    for group in "aaabbb":
+        queue.send(group, group)
+    assert bodies(queue.receive()) == ["a", "b"]
+    dev.advance(500)
+    assert queue.receive() == []
+    dev.advance(101)
+    assert len(queue.receive()) == 1
+    dev.advance(2_000)
+    assert queue.receive() == []
+    queue.set(MaxRate=5, MaxRatePerGroup="")
+    assert len(queue.receive()) == 3
+
+
+@pytest.mark.parametrize(
+    "text", ["0/minute", "0.5", "1/0seconds", "1/2days", "20/", "/minute", "1/week", "٣", "1000001"]
+)
+def test_a_malformed_rate_is_refused(sqs: Any, text: str) -> None:
+    queue = Queue(sqs, MaxRatePerGroup="20/minute")
+    with pytest.raises(ClientError, match="such as 20/minute"):
+        queue.set(MaxRatePerGroup=text)
+    assert queue.get("MaxRatePerGroup") == "20/minute"

@@ -59,6 +59,29 @@ async def test_an_operator_s_limits_and_pause_outlive_restarts_and_deploys(decla
         assert await after(release("fourth", None), force=True) == [None, None, "true"]
 
 
+async def test_limits_for_each_group_are_declared_and_take_effect(shadowq) -> None:
+    ran = []
+
+    def release(**limits):
+        app = Worker()
+        return app, app.queue("q", **limits).task("note")(lambda text: ran.append(text))  # noqa: PLW0108
+
+    async with Client() as client:
+        await client.create_queue("q", MaxInFlightPerGroup=7)
+        app, note = release(max_rate_per_group="2/hour", max_rate="20/minute")
+        for group in "aaab":
+            note.using(group=group).submit(group)
+        assert (await app.drain(), sorted(ran)) == ([], ["a", "a", "b"])
+        shadowq.advance(3_601)
+        assert (await app.drain(), len(ran)) == ([], 4)
+        names = "MaxRate", "MaxRatePerGroup", "MaxInFlightPerGroup"
+        assert list(map((await client.attributes("q")).get, names)) == ["20/minute", "2/hour", "7"]
+        await release(max_in_flight_per_group=1)[0].drain()
+        assert list(map((await client.attributes("q")).get, names)) == [None, None, "1"]
+    with pytest.raises(ValueError, match="such as 20/minute"):
+        release(max_rate=0.5)
+
+
 async def test_a_drain_leaves_a_paused_queue_and_spends_no_attempt() -> None:
     job = added.submit()
     BlockingClient().set_attributes("q", Paused=True)

@@ -13,7 +13,6 @@ from distribution_manager.service.queue_service import QueueService
 from shadowq import BlockingClient, Client, Fail, ResultUnavailable, Retry, Snooze, TaskFailed, Worker, current_task
 from shadowq_dev.testing import ShadowQ
 from tests.waiting import wait_for
-from tests.waiting import wait_for
 
 pytestmark = pytest.mark.usefixtures("shadowq")
 

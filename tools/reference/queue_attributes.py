@@ -12,10 +12,11 @@ from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.queue_config.queue_attributes import DEFAULTS_FIFO, TAGS, effective
 from distribution_manager.core.queue_config.schedule_attributes import SCHEDULE_PREFIX
 from distribution_manager.core.queue_config.shard_layout import shard_defaults
-from distribution_manager.core.queue_config.task_attributes import TASK_ATTRIBUTES, TASK_CHOICES, TASK_NUMBERS
+from distribution_manager.core.queue_config.task_attributes import RATES, TASK_ATTRIBUTES, TASK_CHOICES, TASK_NUMBERS
 from distribution_manager.frontends.sqs.task_forms import STATUS
 from distribution_manager.service.attribute_validation import ALL, CHOICES, FIFO_ONLY, NUMBERS, READABLE
 from distribution_manager.service.task_attribute_validation import STANDARD_ONLY
+from shadowq.protocol.rates import RATE_MAX
 from shadowq.protocol.tasks import NO_RULES
 from tools.reference.markdown import code, page, table
 
@@ -29,6 +30,7 @@ DEFAULTS = {
     "FairQueue": str(NO_RULES.fair).lower(),
 }
 VALUES = {
+    **dict.fromkeys(RATES, f"1 to {RATE_MAX:,} a second, or with a period of up to a day: `20/minute`, `1/5seconds`"),
     **{name: f"{low:,} to {high:,}" for name, (low, high) in {**NUMBERS, **TASK_NUMBERS}.items()},
     **{name: code(*choices) for name, choices in {**CHOICES, **TASK_CHOICES}.items()},
 }

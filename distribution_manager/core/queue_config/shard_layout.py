@@ -10,9 +10,10 @@ from collections.abc import Iterable
 from hashlib import blake2b
 
 from distribution_manager.core.etcd.records import QueueMetadata, encode_record, number_of
-from distribution_manager.core.queue_config.task_attributes import RATE_MAX, tags_of
+from distribution_manager.core.queue_config.task_attributes import tags_of
 from shadowq.protocol.commands import Content, QueueRecord, ShardKey, Summary
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX, MIB
+from shadowq.protocol.rates import RATE_MAX
 from shadowq.protocol.task_options import STATUS_RETENTION
 
 SHARDS = "Shards"

@@ -19,20 +19,19 @@ from distribution_manager.core.queue_config.schedule_attributes import (
 from shadowq.protocol import versions
 from shadowq.protocol.commands import Settings
 from shadowq.protocol.limits import IN_FLIGHT_MAX_STANDARD, RETENTION_SECONDS_MAX
+from shadowq.protocol.rates import has_period, rate_of
 from shadowq.protocol.task_options import KEEP_ORIGINALS, STATUS_RETENTION
 from shadowq.protocol.tasks import NO_RULES, STRICT_ADVANTAGE_MS, Action, Limits, Subscriber, TaskRules
 from shadowq.v1 import DECLARATIONS, FUNCTIONS
 
-RATE_MAX = 1_000_000
 COPY_TO = "CopyTo"
-LIMITS = ("MaxInFlight", "MaxInFlightPerGroup", "MaxRate", "MaxRatePerGroup")
+RATES = ("MaxRate", "MaxRatePerGroup")
+LIMITS = ("MaxInFlight", "MaxInFlightPerGroup", *RATES)
 
 TASK_NUMBERS: Mapping[str, tuple[int, int]] = {
     "PriorityAdvantageSeconds": (1, RETENTION_SECONDS_MAX),
     "MaxInFlight": (1, IN_FLIGHT_MAX_STANDARD),
     "MaxInFlightPerGroup": (1, IN_FLIGHT_MAX_STANDARD),
-    "MaxRate": (1, RATE_MAX),
-    "MaxRatePerGroup": (1, RATE_MAX),
     "BackoffSeconds": (1, RETENTION_SECONDS_MAX),
     "BackoffMaxSeconds": (1, RETENTION_SECONDS_MAX),
     "UniqueSeconds": (1, RETENTION_SECONDS_MAX),
@@ -46,7 +45,7 @@ TASK_CHOICES: Mapping[str, tuple[str, ...]] = {
     "OnDeadline": (Action.DEAD_LETTER.value, Action.DROP.value),
     "OnFailedDependency": (Action.DEAD_LETTER.value, Action.DROP.value, Action.RUN.value),
 }
-TASK_ATTRIBUTES = frozenset({*TASK_NUMBERS, *TASK_CHOICES, COPY_TO, PAUSED_SCHEDULES, FUNCTIONS, DECLARATIONS})
+TASK_ATTRIBUTES = frozenset({*TASK_NUMBERS, *RATES, *TASK_CHOICES, COPY_TO, PAUSED_SCHEDULES, FUNCTIONS, DECLARATIONS})
 
 
 def tags_of(attributes: Iterable[str]) -> dict[str, str]:
@@ -81,12 +80,15 @@ def _rules_of(attributes: Mapping[str, str], cluster_version: int) -> TaskRules:
     def number(name: str) -> int:
         return int(attributes.get(name, 0))
 
+    def limits(in_flight: str, rate: str) -> Limits:
+        return Limits(number(in_flight), *(rate_of(attributes[rate]) if rate in attributes else ()))
+
     advantage_ms = 1000 * number("PriorityAdvantageSeconds") or NO_RULES.advantage_ms
     return TaskRules(
         fair=attributes.get("FairQueue") != "false",
         advantage_ms=STRICT_ADVANTAGE_MS if attributes.get("StrictPriority") == "true" else advantage_ms,
-        queue_limits=Limits(number("MaxInFlight"), number("MaxRate")),
-        group_limits=Limits(number("MaxInFlightPerGroup"), number("MaxRatePerGroup")),
+        queue_limits=limits("MaxInFlight", "MaxRate"),
+        group_limits=limits("MaxInFlightPerGroup", "MaxRatePerGroup"),
         backoff_ms=1000 * number("BackoffSeconds"),
         backoff_max_ms=1000 * number("BackoffMaxSeconds"),
         unique_ms=1000 * number("UniqueSeconds"),
@@ -96,6 +98,12 @@ def _rules_of(attributes: Mapping[str, str], cluster_version: int) -> TaskRules:
         keeps_expired=attributes.get("OnDeadline") == Action.DEAD_LETTER.value
         and cluster_version >= versions.KEPT_EXPIRED,
     )
+
+
+def max_rate_of(attributes: Mapping[str, str]) -> int | str | None:
+    """MaxRate as the admin API shows it: a number per second, or its text if it names a period."""
+    text = attributes.get("MaxRate", "0")
+    return text if has_period(text) else int(text) or None
 
 
 def subscribers_of(text: str) -> tuple[Subscriber, ...]:

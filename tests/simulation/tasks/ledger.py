@@ -401,7 +401,7 @@ class Ledger:
             return False
         if limits.in_flight and len(self.in_flight(group)) >= limits.in_flight:
             return False
-        return not 0 < limits.per_second <= self.delivered_after(self.now_ms - 1_000 - RATE_SLACK_MS, group)
+        return not 0 < limits.receives <= self.delivered_after(self.now_ms - 1_000 - RATE_SLACK_MS, group)
 
     def available(self) -> list[Message]:
         """The messages that a receive certainly could get now, if the queue's own limits have room."""

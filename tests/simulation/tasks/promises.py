@@ -42,7 +42,7 @@ def check_in_flight(ledger: Ledger, message: Message) -> None:
 
 def check_rate(ledger: Ledger, message: Message) -> None:
     rules, since_ms = ledger.settings.rules, max(ledger.now_ms - 1_000, ledger.limits_changed_ms)
-    for limit, group in ((rules.queue_limits.per_second, None), (rules.group_limits.per_second, message.group)):
+    for limit, group in ((rules.queue_limits.receives, None), (rules.group_limits.receives, message.group)):
         if group != "" and 0 < limit <= ledger.delivered_after(since_ms, group):
             ledger.report("rate", f"with {message}, {group or 'the queue'} has more than {limit} in a second")
 

@@ -35,7 +35,7 @@ from shadowq.protocol.commands import (
 )
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Position
-from shadowq.protocol.tasks import Status, TaskOptions, TaskRules
+from shadowq.protocol.tasks import Limits, Status, TaskOptions, TaskRules
 
 MESSAGES_READ_MAX = 10_000
 CONTENT_BYTES_READ_MAX = 64 * MIB
@@ -45,6 +45,7 @@ INDEX_ITEMS_READ_MAX = 2_000
 _FIELDS_OF_VERSION_5: dict[type, int] = {
     Content: 8,
     Group: 8,
+    Limits: 2,
     OutboxMessage: 13,
     Received: 11,
     Recipient: 3,

@@ -1,7 +1,8 @@
 """How much of its consumers a queue or a message group uses. Limits and fairness are decided by it.
 
 Model: processing time is the time that messages spend in flight. Its sum is halved at each full minute.
-Invariant: ``recent`` forgets no receive before a second has passed, so no second has more receives than its limit.
+Invariant: ``recent`` forgets no receive before the limit's period has passed, so no such period has more receives
+than its limit. Its times do not depend on the period, so a changed limit applies at once.
 """
 
 from __future__ import annotations
@@ -14,7 +15,9 @@ HALF_LIFE_MS = 60_000
 HALF_LIVES_MAX = 20
 """Processing time that is older counts for nothing."""
 RATE_STEP_MS = 20
-"""Receives are counted in steps of this length. So a rate may stay up to 2 % below its limit."""
+"""Receives are counted in steps of this length."""
+RATE_STEPS = 50
+"""A limit of more receives has only this many steps in its period. So a rate may stay up to 2 % below its limit."""
 UNLIMITED = 1 << 40
 
 # https://docs.aws.amazon.com/AWSSimpleQueueService/latest/SQSDeveloperGuide/sqs-fair-queues-detailed.html
@@ -24,7 +27,7 @@ NOISY_IN_FLIGHT_MIN = 30
 
 
 class ConsumerLoad(msgspec.Struct, array_like=True, gc=False):
-    """``busy_ms``: processing time until ``counted_ms``. ``recent``: (until when they count, how many) receives."""
+    """``busy_ms``: processing time until ``counted_ms``. ``recent``: (a second after their step, how many) receives."""
 
     in_flight: int = 0
     busy_ms: int = 0
@@ -52,24 +55,27 @@ class ConsumerLoad(msgspec.Struct, array_like=True, gc=False):
         return self.processing_ms(now_ms) * NOISY_PARTS > queue.processing_ms(now_ms)
 
     def count_receive(self, limits: Limits, now_ms: int) -> None:
-        if not limits.per_second:
+        if not limits.receives:
             return
         until_ms = now_ms - now_ms % RATE_STEP_MS + RATE_STEP_MS + 1_000
-        if self.recent and self.recent[-1][0] == until_ms:
+        step_ms = limits.period_ms // RATE_STEPS if limits.receives > RATE_STEPS else RATE_STEP_MS
+        if self.recent and self.recent[-1][0] // step_ms == until_ms // step_ms:
             self.recent[-1] = until_ms, self.recent[-1][1] + 1
         else:
-            self.recent = [*(step for step in self.recent if step[0] > now_ms), (until_ms, 1)]
+            self.recent = [*self._counting(limits, now_ms), (until_ms, 1)]
 
     def room(self, limits: Limits, now_ms: int) -> int:
         """How many messages may be received now."""
         room = limits.in_flight - self.in_flight if limits.in_flight else UNLIMITED
-        if limits.per_second:
-            room = min(room, limits.per_second - sum([count for until_ms, count in self.recent if until_ms > now_ms]))
+        if limits.receives:
+            room = min(room, limits.receives - sum([count for _, count in self._counting(limits, now_ms)]))
         return max(room, 0)
 
-    def more_room_ms(self, now_ms: int) -> int:
+    def more_room_ms(self, limits: Limits, now_ms: int) -> int:
         """When a receive stops counting against the rate; 0: none counts."""
-        for until_ms, _ in self.recent:
-            if until_ms > now_ms:
-                return until_ms
-        return 0
+        steps = self.recent and self._counting(limits, now_ms)
+        return steps[0][0] - 1_000 + limits.period_ms if steps else 0
+
+    def _counting(self, limits: Limits, now_ms: int) -> list[tuple[int, int]]:
+        horizon_ms = now_ms + 1_000 - limits.period_ms
+        return [step for step in self.recent if step[0] > horizon_ms]

@@ -148,7 +148,7 @@ def arrange(state: State, group: Group) -> None:
         if group.place is not None:
             index.open_groups.pop(group.place)
         group.place = place
-    timer_ms = group.load.more_room_ms(state.now_ms)
+    timer_ms = group.load.more_room_ms(state.settings.rules.group_limits, state.now_ms)
     if timer_ms != group.timer_ms:
         index.group_timers.pop((group.timer_ms, group.id))
         if timer_ms:

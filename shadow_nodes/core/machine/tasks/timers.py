@@ -146,7 +146,9 @@ def with_tasks(state: State, plain: Summary, now_ms: int) -> Summary:
         ready=ready,
         in_flight=plain.in_flight + index.flights.count - returned,
         delayed=plain.delayed + index.delays.count + index.blocked - woken + backing_off,
-        next_ready_ms=_earliest(plain.next_ready_ms, timer_ms, ends_ms, index.load.more_room_ms(now_ms)),
+        next_ready_ms=_earliest(
+            plain.next_ready_ms, timer_ms, ends_ms, index.load.more_room_ms(rules.queue_limits, now_ms)
+        ),
         next_tick_ms=AT_ONCE_MS if unfinished else _earliest(plain.next_tick_ms, timer_ms, ends_ms, forgets_ms),
         oldest_ms=_earliest(plain.oldest_ms, _first_ms(index.ages)),
         dead_letters=plain.dead_letters + index.dead_letters.count,

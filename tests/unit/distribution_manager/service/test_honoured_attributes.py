@@ -97,3 +97,13 @@ async def test_tags_follow_their_attributes(manager: MemoryManager) -> None:
     assert reported_tags(queue) == tags
     queue = await manager.queues.change_queue(queue, INTERNAL, {"MaxInFlight": "1", "MaxRate": "", "ShadowFactor": "1"})
     assert reported_tags(queue) == same | {"shadowq:max-in-flight": "1", "shadowq:shadow-factor": "1"}
+
+
+@pytest.mark.parametrize(("attributes", "tags"), [({"MaxRate": "1/day"}, {}), ({}, {"shadowq:max-rate": "1/second"})])
+async def test_a_rate_with_a_period_waits_for_the_upgrade(manager: MemoryManager, attributes, tags) -> None:
+    manager.core.env.version = 5
+    queue = await manager.queues.create_queue("q", {"MaxRate": "5"}, {})
+    with pytest.raises(InvalidAttributeError, match="upgrade --finish"):
+        await manager.queues.change_queue(queue, INTERNAL, attributes, tags)
+    with pytest.raises(InvalidAttributeError, match="upgrade --finish"):
+        await manager.queues.create_queue("new", attributes, tags)

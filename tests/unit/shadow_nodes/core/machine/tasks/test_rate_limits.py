@@ -1,0 +1,30 @@
+"""The count of recent receives, against a list of all of them."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from shadow_nodes.core.machine.tasks.fairness_and_rate_limits import RATE_STEP_MS, RATE_STEPS, ConsumerLoad
+from shadowq.protocol.tasks import Limits
+
+
+@pytest.mark.parametrize(("receives", "period_ms"), [(1, 5_000), (20, 60_000), (200, 1_000), (300, 86_400_000)])
+def test_no_period_has_more_receives_than_its_limit_and_none_is_held_back_for_long(receives, period_ms):
+    limits, load, chance = Limits(0, receives, period_ms), ConsumerLoad(), random.Random(1)
+    late_ms = RATE_STEP_MS + (period_ms // RATE_STEPS if receives > RATE_STEPS else 0)
+    now_ms, times_ms = 10**9, []
+    while len(times_ms) < 4 * receives + 20:
+        now_ms += chance.randrange(period_ms // receives)
+        room = load.room(limits, now_ms)
+        most, least = (receives - sum(one > now_ms - period_ms - ms for one in times_ms) for ms in (0, late_ms))
+        assert least <= room <= most
+        assert len(load.recent) <= RATE_STEPS + 2
+        if room:
+            load.count_receive(limits, now_ms)
+            times_ms.append(now_ms)
+        else:
+            more_ms = load.more_room_ms(limits, now_ms)
+            assert load.room(limits, more_ms - 1) == 0 < load.room(limits, more_ms)
+    assert load.room(Limits(0, 5), now_ms + 1_000 + RATE_STEP_MS) == 5
