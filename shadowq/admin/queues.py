@@ -97,9 +97,9 @@ class QueuePause(TypedDict):
 
     queue: str
     pause: PauseState | None
-    max_rate: int | None
+    max_rate: int | str | None
     former_pause: PauseState | None
-    former_max_rate: int | None
+    former_max_rate: int | str | None
 
 
 class SettingsQuery(QueueQuery):
@@ -145,7 +145,7 @@ class QueueDetails(TypedDict):
     policy: str | None
     dead_letter_sources: list[str]
     dead_letter_source_count: int
-    max_rate: NotRequired[int | None]
+    max_rate: NotRequired[int | str | None]
 
 
 class ShardAttributes(TypedDict, total=False):

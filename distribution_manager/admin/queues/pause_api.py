@@ -11,6 +11,7 @@ from distribution_manager.admin.operator_auth import CALLER
 from distribution_manager.admin.route_dispatch import Call, Errors, RefusalError, handles
 from distribution_manager.core.metadata.queue_transactions import ShardConflictError
 from distribution_manager.core.queue_config.pause_attributes import PAUSE_REASON, PAUSED, PAUSED_UNTIL, pause_of
+from distribution_manager.core.queue_config.task_attributes import max_rate_of
 from distribution_manager.service.errors import InvalidAttributeError, NoSuchQueueError, QueueUnavailableError
 from distribution_manager.service.retry_headers import NO_INVOCATION
 from shadowq.admin import routes
@@ -52,7 +53,7 @@ class PauseApi(Handlers):
         return {
             "queue": after.name,
             "pause": pause_of(after.attributes, self._queues.unix_ms),
-            "max_rate": int(after.attributes.get("MaxRate", 0)) or None,
+            "max_rate": max_rate_of(after.attributes),
             "former_pause": pause_of(queue.attributes, self._queues.unix_ms),
-            "former_max_rate": int(queue.attributes.get("MaxRate", 0)) or None,
+            "former_max_rate": max_rate_of(queue.attributes),
         }

@@ -18,7 +18,7 @@ from distribution_manager.access.principals import INTERNAL
 from distribution_manager.admin.handlers import Handlers
 from distribution_manager.admin.route_dispatch import Call, RefusalError, handles
 from distribution_manager.core.queue_config.schedule_attributes import running_schedules, schedules_of
-from distribution_manager.core.queue_config.task_attributes import COPY_TO, subscribers_of
+from distribution_manager.core.queue_config.task_attributes import COPY_TO, max_rate_of, subscribers_of
 from distribution_manager.core.queue_config.topic_attributes import Subscription, subscriptions_of
 from distribution_manager.service.errors import NoSuchQueueError
 from shadowq.admin import routes
@@ -49,7 +49,7 @@ class QueueSettingsApi(Handlers):
             "policy": queue.attributes.get("Policy"),
             "dead_letter_sources": [source.name for source in sources[:SOURCES_MAX]],
             "dead_letter_source_count": len(sources),
-            "max_rate": int(queue.attributes.get("MaxRate", 0)) or None,
+            "max_rate": max_rate_of(queue.attributes),
         }
 
     @handles(routes.REMOVE_POLICY, {NoSuchQueueError: (404, "there is no queue {.args[0]!r}")})

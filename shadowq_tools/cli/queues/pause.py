@@ -50,7 +50,8 @@ def _print(options: argparse.Namespace, state: QueuePause) -> int:
     if pause:
         text = f"{name} is {pause_text(pause)}\nTo resume it: shadowq unpause {name}"
     else:
-        text = f"{name} delivers messages" + (f", at most {rate} per second (MaxRate)" if rate else "")
+        unit = " per second" if isinstance(rate, int) else ""
+        text = f"{name} delivers messages" + (f", at most {rate}{unit} (MaxRate)" if rate else "")
     if pause and (former := state["former_pause"]):
         text += f"\nThis replaces an earlier pause. It was {pause_text(former)}"
     if state["former_max_rate"] not in (None, rate):

@@ -39,7 +39,7 @@ export function PauseNote({ queue: { name, pause }, rate, changed }) {
   }
   return rate && html`
     <p class="note info row">
-      Consumers get at most ${counted(rate, "message")} per second (MaxRate).
+      Consumers get at most ${typeof rate === "number" ? `${counted(rate, "message")} per second` : rate} (MaxRate).
       ${may("operate") && html`<button onClick=${lift}>Remove the limit</button>`}
     </p>`;
 }
