@@ -10,7 +10,13 @@ from contextlib import suppress
 
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.queue_config import queue_attributes as meaning
-from distribution_manager.core.queue_config.pause_attributes import PAUSE_SETTINGS, PAUSED
+from distribution_manager.core.queue_config.pause_attributes import (
+    PAUSE_REASON,
+    PAUSE_SETTINGS,
+    PAUSED,
+    PAUSED_UNTIL,
+    without_ended_pause,
+)
 from distribution_manager.service.attribute_validation import check_attributes
 from distribution_manager.service.errors import InvalidAttributeError, InvalidTagError, TooManyTagsError
 from shadowq.protocol.text_validation import find_invalid_character
@@ -66,16 +72,17 @@ def attributes_in(tags: Mapping[str, str]) -> dict[str, str]:
     return found
 
 
-def reported_tags(queue: QueueMetadata) -> dict[str, str]:
-    """Returns the queue's tags. One whose attribute was changed since has that value, or is left out without one.
+def reported_tags(queue: QueueMetadata, unix_ms: int) -> dict[str, str]:
+    """Returns a queue's or topic's tags. One whose attribute was changed since has that value, or is left out.
 
-    The tags of a pause stay, because a tool that sets them again would undo an operator's pause.
+    The reason and the end of a pause stay while there is none, since they wait for the next.
     """
-    tags, held = dict(queue.tags), {**queue.attributes}
+    tags, held = dict(queue.tags), without_ended_pause({**queue.attributes}, unix_ms)
+    waiting = () if PAUSED in held else (PAUSE_REASON, PAUSED_UNTIL)
     if not queue.shadow_factor_grows:
         held[meaning.SHADOW_FACTOR] = str(queue.shadow_factor)
     for key, text in queue.tags.items():
-        if (name := meaning.TAGS.get(key.lower())) and name not in PAUSE_SETTINGS:
+        if (name := meaning.TAGS.get(key.lower())) and name not in waiting:
             with suppress(InvalidTagError):  # An older release may have stored any value.
                 if attributes_in({key: text})[name] != held.get(name, ""):
                     del tags[key]

@@ -144,6 +144,22 @@ def test_the_tag_of_the_reason_neither_pauses_nor_resumes(sqs, by_operator):
     assert bool(pause_of(queue)) == by_operator
 
 
+def test_the_tags_of_a_pause_show_what_is_in_force(dev, sqs):
+    def tags():
+        return sqs.list_queue_tags(QueueUrl=queue.url)["Tags"]
+
+    queue, declared = Queue(sqs), {"shadowq:paused": "false", "shadowq:pause-reason": "deploy"}
+    sqs.tag_queue(QueueUrl=queue.url, Tags=declared)
+    assert tags() == declared
+    queue.set(Paused=True, PauseReason="incident", PausedUntil=int(time.time()) + 600)
+    assert tags() == {"shadowq:paused": "true", "shadowq:pause-reason": "incident"}
+    dev.advance(700)
+    assert tags() == declared
+    sqs.tag_queue(QueueUrl=queue.url, Tags={"shadowq:paused": "true"})
+    queue.set(Paused=False)
+    assert tags() == {"shadowq:pause-reason": "deploy"}
+
+
 def test_declaring_a_queue_again_leaves_its_pause(dev, sqs):
     url = sqs.create_queue(QueueName="q", Attributes={"Paused": "true"})["QueueUrl"]
     sqs.send_message(QueueUrl=url, MessageBody="x")

@@ -21,6 +21,7 @@ from distribution_manager.core.queue_config.schedule_attributes import running_s
 from distribution_manager.core.queue_config.task_attributes import COPY_TO, max_rate_of, subscribers_of
 from distribution_manager.core.queue_config.topic_attributes import Subscription, subscriptions_of
 from distribution_manager.service.errors import NoSuchQueueError
+from distribution_manager.service.tags import reported_tags
 from shadowq.admin import routes
 from shadowq.admin.queues import QueueDetails, QueueQuery, ScheduleRow, SettingsQuery, SubscriptionRow
 from shadowq.admin.route import Empty
@@ -45,7 +46,7 @@ class QueueSettingsApi(Handlers):
             "subscribers": [{"name": one.queue, "filter": one.match} for one in subscribers],
             "subscriptions": list(map(_subscription, subscriptions_of(queue.attributes))),
             "keeps_originals": queue.attributes.get(KEEP_ORIGINALS) != "false" and not is_topic(name),
-            "tags": queue.tags,
+            "tags": reported_tags(queue, self._queues.unix_ms),
             "policy": queue.attributes.get("Policy"),
             "dead_letter_sources": [source.name for source in sources[:SOURCES_MAX]],
             "dead_letter_source_count": len(sources),

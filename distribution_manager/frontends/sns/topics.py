@@ -18,6 +18,7 @@ from distribution_manager.frontends.sqs.errors import SqsError
 from distribution_manager.frontends.sqs.queues import decode_token
 from distribution_manager.service.errors import AttributesDifferError, NoSuchQueueError
 from distribution_manager.service.queue_service import QueueService
+from distribution_manager.service.tags import reported_tags
 from distribution_manager.service.topic_service import TopicService
 from shadowq.protocol.text_validation import is_topic_name
 from shadowq.protocol.topics import TOPIC_NAME_CHARACTERS_MAX, TOPIC_PREFIX
@@ -116,7 +117,7 @@ class Topics:
 
     async def list_tags(self, call: Call, request: Request) -> Result:
         topic = await self.open(call, request.resource_arn, "ResourceArn")
-        return Result(tags=[Tag(key, value) for key, value in topic.tags.items()])
+        return Result(tags=[Tag(key, value) for key, value in reported_tags(topic, call.queues.unix_ms).items()])
 
 
 def _tags(given: list[Tag]) -> dict[str, str]:

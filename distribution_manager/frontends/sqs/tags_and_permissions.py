@@ -69,7 +69,7 @@ async def untag_queue(call: Call, request: UntagQueueRequest) -> None:
 
 async def list_queue_tags(call: Call, request: QueueRequest) -> ListQueueTagsResult:
     queue = await call.queue(request.queue_url)
-    return ListQueueTagsResult(reported_tags(queue) or None)
+    return ListQueueTagsResult(reported_tags(queue, call.queues.unix_ms) or None)
 
 
 # --- permissions ---------------------------------------------------------------------------------------------------

@@ -94,9 +94,9 @@ async def test_tags_follow_their_attributes(manager: MemoryManager) -> None:
     same = {"team": "a", "shadowq:allowed-regions": "c b a"}
     tags = same | {"shadowq:max-in-flight": "50", "ShadowQ:Max-Rate": "5", "shadowq:shadow-factor": "2"}
     queue = await manager.queues.create_queue("q", {}, tags)
-    assert reported_tags(queue) == tags
+    assert reported_tags(queue, 0) == tags
     queue = await manager.queues.change_queue(queue, INTERNAL, {"MaxInFlight": "1", "MaxRate": "", "ShadowFactor": "1"})
-    assert reported_tags(queue) == same | {"shadowq:max-in-flight": "1", "shadowq:shadow-factor": "1"}
+    assert reported_tags(queue, 0) == same | {"shadowq:max-in-flight": "1", "shadowq:shadow-factor": "1"}
 
 
 @pytest.mark.parametrize(("attributes", "tags"), [({"MaxRate": "1/day"}, {}), ({}, {"shadowq:max-rate": "1/second"})])
