@@ -136,7 +136,7 @@ test-resends: $(READY) ## Go, Ruby, PHP and C++ clients that lose answers; needs
 
 # One worker runs the drills, one at a time, while the other runs the rest: see tests/conftest.py.
 test-slow: $(READY) postgresql brokers ## the tests marked "slow", apart from the simulation's
-	@$(INSTALL) pgbouncer
+	@$(INSTALL) pgbouncer prometheus
 	$(BIN)/pytest -n 2 --dist loadgroup -m "slow and not long" --ignore tests/simulation -rsfE --durations=12 $(ARGS)
 
 # In CI these get only the CPU time that the other targets leave, so a test may wait for many minutes.

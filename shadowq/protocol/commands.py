@@ -966,6 +966,13 @@ class Summary(Value, frozen=True):
     """Then no message is ready, and no send makes one so."""
     lanes: LaneTotals | None = None
     """It is set while the outbox has messages."""
+    open_groups: int | None = None
+    """The FIFO groups that had a message for a receive at the last entry. Other queues and release 0.5 give None."""
+
+    @property
+    def runnable(self) -> int:
+        """How many messages consumers could work on at once. A FIFO group's messages run one after the other."""
+        return self.in_flight + (self.ready if self.open_groups is None else min(self.ready, self.open_groups or 1))
 
     @property
     def moving(self) -> int:

@@ -214,6 +214,8 @@ class QueueMetrics:
     async def _contents(self, shown: list[ShardOwner]) -> list[Family]:
         text = "Queue depth (backlog), by message state"
         messages = Family("shadowq_queue_messages", "gauge", text, [*_SHARD, "state"])
+        text = "Messages in flight, and those that consumers could start now; one for each waiting FIFO group"
+        runnable = Family("shadowq_queue_runnable_messages", "gauge", text, _SHARD)
         text = "Age of a queue's oldest message, including those in flight; 0 if the queue is empty"
         ages = Family("shadowq_queue_oldest_message_age_seconds", "gauge", text, _SHARD)
         text = "Messages in a queue that were dead-lettered from another one"
@@ -237,6 +239,7 @@ class QueueMetrics:
             messages.add(f'{queue},state="in_flight"', summary.in_flight)
             messages.add(f'{queue},state="delayed"', summary.delayed)
             messages.add(f'{queue},state="blocked"', summary.blocked)
+            runnable.add(queue, summary.runnable)
             if summary.outbox:
                 outbox.add(queue, summary.outbox)
                 stalled.add(queue, leader.housekeeping.outbox_stalled_ms() / 1000)
@@ -249,7 +252,7 @@ class QueueMetrics:
             self._add_load(load, owner.shard, queue)
             self._renew_summary(leader)
         loads = load.values, load.forecasts, load.over
-        return [messages, ages, paused, dead_letters, sent, epochs, outbox, stalled, *loads]
+        return [messages, runnable, ages, paused, dead_letters, sent, epochs, outbox, stalled, *loads]
 
     def _labels(self, shard: ShardKey) -> str:
         """Empty if the queue is deleted. The home shard has no label, so its series go on when shards are added."""

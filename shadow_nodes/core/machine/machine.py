@@ -458,6 +458,7 @@ class Machine:
             tuple(state.schedules.items()) if state.schedules else (),
             held_bytes=state.table.held_bytes,
             has_bars=state.has_bars,
+            open_groups=order.open_groups(),
         )
         if outbox.messages and state.version >= log_versions.OUTBOX_LANES:
             summary = replace(summary, lanes=outbox.totals())

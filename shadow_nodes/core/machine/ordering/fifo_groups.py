@@ -64,7 +64,7 @@ class FifoOrder(Order):
         self._turns = turns
         self._groups: dict[str, Group] = {}
         self._fronts: list[int] = []
-        self._ready = 0
+        self._ready = self._open = 0
         self._current: Group | None = None
         self._next_index = 0
         self._visited: list[Group] = []
@@ -93,8 +93,7 @@ class FifoOrder(Order):
                 group = self._next_open()
                 if group is None:
                     return None
-                group.open = False
-                self._ready -= group.live
+                self._close(group)
                 self._current = group
                 self._next_index = group.head
                 if self.waits_for_whole_batches and _batch_is_in_flight(group, now_ms):
@@ -147,8 +146,7 @@ class FifoOrder(Order):
             return
         self._ready -= 1
         if group.items[group.head] is message:
-            self._ready -= group.live
-            group.open = False
+            self._close(group)
             self._update(group, now_ms)
 
     def replace_delivery(self, message: Message, delivery: Delivery, now_ms: int) -> None:
@@ -171,8 +169,7 @@ class FifoOrder(Order):
         if group is None:
             return
         if group.open and group_id in self._blocked:
-            group.open = False
-            self._ready -= group.live
+            self._close(group)
         elif not group.open:
             self._update(group, now_ms)
 
@@ -191,6 +188,9 @@ class FifoOrder(Order):
 
     def ready(self) -> int:
         return self._ready
+
+    def open_groups(self) -> int:
+        return self._open
 
     def containers(self) -> list[Container]:
         return [self._fronts, self.timers.buckets, self._turns.groups, cast("dict[str, object]", self._groups)]
@@ -237,6 +237,11 @@ class FifoOrder(Order):
                 return group
         return None
 
+    def _close(self, group: Group) -> None:
+        group.open = False
+        self._open -= 1
+        self._ready -= group.live
+
     def _update(self, group: Group, now_ms: int) -> None:
         """Opens a closed group if it may be open now; removes it if it is empty."""
         items, head = group.items, group.head
@@ -256,5 +261,6 @@ class FifoOrder(Order):
         front = items[head]
         if front.delivery.until_ms <= now_ms:
             group.open = True
+            self._open += 1
             self._ready += group.live
             heappush(self._fronts, group.turn or front.key)

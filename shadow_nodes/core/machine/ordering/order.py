@@ -105,6 +105,10 @@ class Order:
         """
         raise NotImplementedError
 
+    def open_groups(self) -> int | None:
+        """How many FIFO groups have a message for a receive. None for a standard queue."""
+        return None
+
     def containers(self) -> list[Container]:
         """All parts of the order that may be large, so that a purge can empty them in steps."""
         raise NotImplementedError

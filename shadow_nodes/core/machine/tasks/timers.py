@@ -154,6 +154,7 @@ def with_tasks(state: State, plain: Summary, now_ms: int) -> Summary:
         dead_letters=plain.dead_letters + index.dead_letters.count,
         tail=plain.tail + index.tasks.count,
         passes_on=plain.passes_on or index.keys.count > 0,
+        open_groups=None if plain.open_groups is None else plain.open_groups + index.open_groups.count,
     )
 
 
