@@ -66,6 +66,18 @@ def delivered(clients: Clients, topic: str, *queues: str) -> list[list[str]]:
     return list(map(clients.bodies, queues))
 
 
+def test_a_topic_s_tag_follows_an_operator_s_change(cluster: LocalCluster, clients: Clients) -> None:
+    def tags() -> list[str]:
+        return [tag["Value"] for tag in clients.sns.list_tags_for_resource(ResourceArn=arn)["Tags"]]
+
+    arn = clients.sns.create_topic(Name="kept", Tags=[{"Key": "shadowq:history-seconds", "Value": "60"}])["TopicArn"]
+    assert tags() == ["60"]
+    for period, shown in ("1h", ["3600"]), ("default", []):
+        run(cluster, f"history topic:kept --keep {period}")
+        until(lambda shown=shown: tags() == shown)
+    clients.sns.delete_topic(TopicArn=arn)
+
+
 def test_what_only_a_queue_can_do_is_refused(cluster: LocalCluster, clients: Clients, tmp_path: Path) -> None:
     clients.subscribe("plain", "plain")
     line = {"queue": "topic:plain", "id": "1", "number": 1, "body": "x", "attributes": {}}

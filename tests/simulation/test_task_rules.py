@@ -127,6 +127,17 @@ def test_which_retries_renew_a_retention_period(max_receive_count: int, report: 
     shard.check("task", after_hours=14)
 
 
+@pytest.mark.parametrize(("failed_hours", "checked_hours"), [(15, 14), (15, 21), (5, 16)])
+def test_a_failure_that_is_refused_renews_a_retention_period(failed_hours: int, checked_hours: int) -> None:
+    shard = AuditedShard()
+    shard.do(commands.Upgrade(6))
+    shard.do(commands.Configure(replace(shard.settings, version=2, dead_letter_queue="", max_receive_count=0)))
+    shard.submit("task")
+    shard.do(Report([(*shard.receive(failed_hours), WorkReport(Course.FAIL))]))
+    shard.check("task", checked_hours)
+    assert shard.machine.messages() == (checked_hours == 14)
+
+
 def test_a_release_renews_a_retention_period() -> None:
     shard = AuditedShard()
     shard.submit("parent")

@@ -172,9 +172,8 @@ async def test_a_bad_call_does_not_wait_for_a_newer_worker_that_lacks_its_functi
 def test_the_longest_record_fits() -> None:
     names, hashes = [f"{number:070}" for number in range(58)], [f"{number:012}" for number in range(DECLARATIONS_MAX)]
     called = {*hashes, *names[:CALLED_FUNCTIONS_MAX]}
-    text = Record(f"{hashes[-1]}:120000:1000000", "01234567", called, dict.fromkeys(names, ("m", "h")), hashes).text(
-        {names[-1]}
-    )
+    note = hashes[-1] + ":120000:1000000/86400seconds" * 2
+    text = Record(note, "01234567", called, dict.fromkeys(names, ("m", "h")), hashes).text({names[-1]})
     read = Record.of({"Declarations": text})
     assert len(text) <= TEXT_BYTES_MAX
     assert (read.called, read.history, read.origins[names[-1]]) == (called, hashes, ("m", "h"))
