@@ -77,10 +77,11 @@ class Action(enum.Enum):
 
 
 class Limits(Value, frozen=True):
-    """How many messages may be in flight, and how many may be received in any second. 0: no limit."""
+    """How many messages may be in flight, and how many may be received in any ``period_ms``. 0: no limit."""
 
     in_flight: int = 0
-    per_second: int = 0
+    receives: int = 0
+    period_ms: int = 1_000
 
 
 NO_LIMITS = Limits()
@@ -162,6 +163,8 @@ class WorkReport(Value, frozen=True):
     """With ``unstarted``: the task itself has asked to wait, so it does not expire meanwhile."""
     may_drop: bool = False
     """With FAIL: a queue without a dead-letter queue drops the task. Otherwise it refuses, since version 6."""
+    must_stay: bool = False
+    """With FAIL: such a queue refuses even if its owner has not yet heard that the cluster works at version 6."""
 
 
 REVOKED, RETRIED = "shadowq.cancelled: revoked", "shadowq.cancelled: replaced by its retry"

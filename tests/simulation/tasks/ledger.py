@@ -298,6 +298,15 @@ class Ledger:
             max(latest_ms, last_ms) if last_ms > earliest_ms + half_ms else latest_ms,
         )
 
+    def renew_failed(self, message: Message) -> None:
+        """A task that waits for a dead-letter queue has at least half of its period left."""
+        half_ms, (earliest_ms, latest_ms) = self.settings.retention_ms // 2, message.retained_from_ms
+        if message.is_task and not message.dead_letter:
+            earliest_ms = max(earliest_ms, self.now_ms - half_ms)
+        if message.may_be_task and self.now_ms > message.retained_from_ms[0] + half_ms:
+            latest_ms = max(latest_ms, self.now_ms)
+        message.retained_from_ms = earliest_ms, latest_ms
+
     # --- dependencies ----------------------------------------------------------------------------------------------
 
     def waits_for_live_task(self, message: Message) -> bool:
@@ -392,7 +401,7 @@ class Ledger:
             return False
         if limits.in_flight and len(self.in_flight(group)) >= limits.in_flight:
             return False
-        return not 0 < limits.per_second <= self.delivered_after(self.now_ms - 1_000 - RATE_SLACK_MS, group)
+        return not 0 < limits.receives <= self.delivered_after(self.now_ms - 1_000 - RATE_SLACK_MS, group)
 
     def available(self) -> list[Message]:
         """The messages that a receive certainly could get now, if the queue's own limits have room."""
