@@ -63,7 +63,7 @@ def log_event(event: Event, key_prefix: str) -> None:  # noqa: PLR0912 (one case
         case PrimaryMove() | ReplicaMove():
             _log_move(event)
         case CopiesUndeliverable(source, target, count, reason):
-            text = "%d message(s) of %s not delivered to %s, but dead-lettered or dropped (logged once a minute): %s"
+            text = "%d message(s) of %s not delivered to %s (logged once a minute): %s"
             log.warning(text, count, source, target, reason)
         case StoreSetBack(node, newest_ms, until_ms):
             text = (

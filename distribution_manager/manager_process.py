@@ -78,6 +78,7 @@ from distribution_manager.links.settings import LinkSettings
 from distribution_manager.links.web_sockets import WebSocketLinks
 from distribution_manager.request_log import RequestLog
 from distribution_manager.service.interrupted_deletions import finish_deletions
+from distribution_manager.service.keepers import run_keepers
 from distribution_manager.service.queue_service import QueueService
 from distribution_manager.service.redrive_runner import run_redrives
 from distribution_manager.usage.ledger import Ledger
@@ -235,6 +236,7 @@ class Manager:
         self._tasks.start(run_redrives(self.queues))
         self._tasks.start(run_replays(self.queues, self.peers))
         self._tasks.start(finish_deletions(self.queues))
+        self._tasks.start(run_keepers(self.queues))
 
     def _has_twin(self) -> bool:
         """Whether another manager may share the port. If so, a hang must end in a kill, because probes can miss it."""

@@ -33,6 +33,7 @@ from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.handler import SqsEndpoint
 from distribution_manager.service.errors import NoSuchQueueError
 from distribution_manager.service.interrupted_deletions import finish_deletions
+from distribution_manager.service.keepers import run_keepers
 from distribution_manager.service.redrive_runner import run_redrives
 from shadow_nodes.core.node import NodeConfig, NodeCore
 from shadow_nodes.core.store_interface import ShardWrite
@@ -104,7 +105,8 @@ class Cluster:
         self.manager.start()
         await self._links.connected.wait()
         work = (run_redrives(self.queues), finish_deletions(self.queues), run_replays(self.queues, _OwnLogs(self.node)))
-        self._tasks = [asyncio.create_task(one) for one in (*work, self.queues.consumers.keep_tidy(()))]
+        chores = (run_keepers(self.queues), self.queues.consumers.keep_tidy(()))
+        self._tasks = [asyncio.create_task(one) for one in (*work, *chores)]
         await create_declared(self.queues, self._settings.queues)
 
     def _log(self, event: Event) -> None:

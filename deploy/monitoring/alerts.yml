@@ -39,7 +39,7 @@ groups:
         expr: sum(increase(shadowq_undeliverable_copies_total[1h])) > 0
         labels: {severity: warning}
         annotations:
-          summary: 'Copies or completion events did not reach their queue, and were dead-lettered or dropped'
+          summary: 'Copies or completion events did not reach their queue'
           runbook: docs/alerts.md#shadowqcopiesundeliverable
       - alert: ShadowQMessagesLost
         # not increase(): a node that returns may count before its first scrape

@@ -109,7 +109,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations:
-              summary: 'Copies or completion events did not reach their queue, and were dead-lettered or dropped'
+              summary: 'Copies or completion events did not reach their queue'
               runbook: docs/alerts.md#shadowqcopiesundeliverable
       - {alertname: ShadowQCopiesUndeliverable, eval_time: 70m}
 

@@ -78,6 +78,8 @@ class Environment:
         self.all_owners = AllOwners()
         self.sealed: set[ShardKey] = set()
         """The owned shards whose queues are being deleted."""
+        self.wanted_keepers: dict[str, QueueMetadata] = {}
+        """By name, the keepers that outboxes wait for, each with its source. service/keepers.py takes them out."""
         self.transactions_under_way = 0
         self.timers = Timers()
         self.commit_notices = CommitNotices(self.timers, lambda: self.now.monotonic_ms)

@@ -4,8 +4,8 @@ Model: the queue's state machine puts the message into its outbox, which is repl
 manager sends it to the target queue as an Accept operation. When that is committed, a Settle operation removes it from
 the outbox. Whatever is interrupted is repeated. Each target has a lane, and waits for no other.
 If the target was deleted, a Settle gives its messages another one (``_target_instead``). Copies go to the dead-letter
-queue of their subscription or source, or are dropped. A target that is closed to them (service/consent.py) counts as
-deleted.
+queue of their subscription or source, or else to the source's keeper (queue_config/keeper_queues.py), for which they
+wait. Before version 6 they are dropped instead. A target that is closed to them (service/consent.py) counts as deleted.
 Invariant: each message arrives exactly once, because the target accepts each number of an outbox only once, and a new
 target is in the log before anything is sent to it. But a queue that is deleted forgets what it has accepted: a message
 that it took just before, and that is not settled yet, also goes to the new target.
@@ -29,6 +29,7 @@ from distribution_manager.core.etcd.transactions import KeyValue, Outcome, Trans
 from distribution_manager.core.events import CopiesUndeliverable, OutboxRead
 from distribution_manager.core.limits import MESSAGES_PER_ACCEPT_MAX
 from distribution_manager.core.manager_messages import Verdict
+from distribution_manager.core.queue_config.keeper_queues import keeper_name
 from distribution_manager.core.queue_config.queue_attributes import redrive_policy
 from distribution_manager.core.queue_config.shard_layout import places_by_shard
 from distribution_manager.core.recovery.unlisted_queues import UnlistedQueues
@@ -62,7 +63,7 @@ class _Delivery:
         self._name = read.messages[0].target
         self._lane = leader.outbox.lanes.setdefault(self._name, Lane())
         self._shards_left = 1
-        self._missing = self._instead = ""
+        self._missing = self._instead = self._keeper = ""
         self._closed: QueueMetadata | None = None
         """It is set if the target exists, but is closed to these messages."""
 
@@ -80,16 +81,23 @@ class _Delivery:
         if target is not None:
             self._send(target)
             return
+        if self._name == keeper_name(self._source):
+            if not unlisted.may_include(self._name):
+                self._env.wanted_keepers[self._name] = self._source
+            return
         self._run = list(takewhile(lambda one: one.copy == first.copy, self._run))
-        self._instead = self._keeper_of_copies() if first.copy else _target_instead(self._run, self._source)
+        if not first.copy:
+            self._instead = _target_instead(self._run, self._source)
+        elif self._env.version >= versions.KEPT_COPIES:
+            self._instead, self._keeper = self._dead_letter_queue(), keeper_name(self._source)
         if first.copy or self._instead or self._leader.sealed:
             self._missing = self._name
             self._confirm_absence(unlisted)
 
-    def _keeper_of_copies(self) -> str:
+    def _dead_letter_queue(self) -> str:
         """Return the source's dead-letter queue, or "". In the source itself, a copy would repeat its original."""
         name, _ = redrive_policy(self._source.attributes.get("RedrivePolicy", "")) or ("", 0)
-        return name if self._env.version >= versions.KEPT_COPIES and name not in (self._name, self._source.name) else ""
+        return "" if name in (self._name, self._source.name) else name
 
     def _is_closed(self, target: QueueMetadata, message: OutboxMessage) -> bool:
         """A redrive has a consent of its own."""
@@ -169,7 +177,8 @@ class _Delivery:
         if self._missing and self._run[0].copy:
             reason = "it does not exist" if self._closed is None else "its creator had no right to them"
             self._env.note_undeliverable(CopiesUndeliverable(self._source.name, self._name, len(self._run), reason))
-        settle = Settle(0, tuple(self._accepted_at), self._missing, self._instead, {self._name: self._run[-1].number})
+        lanes = {self._name: self._run[-1].number}
+        settle = Settle(0, tuple(self._accepted_at), self._missing, self._instead, lanes, self._keeper)
         self._leader.lane_delivered(settle, self._run, has_more=len(self._run) < len(self._read.messages))
 
     def _is_outdated(self) -> bool:

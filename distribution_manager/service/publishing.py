@@ -15,6 +15,7 @@ from msgspec.structs import astuple, replace
 
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.events import CopiesUndeliverable
+from distribution_manager.core.queue_config.keeper_queues import keeper_name
 from distribution_manager.core.queue_config.topic_attributes import Consent, Subscription, subscriptions_of
 from distribution_manager.service.errors import NoSuchQueueError, QueueUnavailableError
 from distribution_manager.service.filter_policies import Budget, Candidate, FilterPolicy, read_filter_policy
@@ -59,8 +60,8 @@ class Publisher:
     ) -> SendOutcomes:
         """One outcome for each message. The front end has checked the messages, and has set their ``sender_id``.
 
-        Raises the errors of ``QueueService.send``. A filter that cannot decide fails the call if no queue would get any
-        of its messages, and always before version 6.
+        Raises the errors of ``QueueService.send``. A filter that cannot decide fails the call if only the keeper would
+        get its messages, and always before version 6.
         """
         queues, (principal, conditions) = self._queues, asker
         charge(principal, [content for content, _ in messages])
@@ -113,7 +114,7 @@ class Publisher:
     def _address(
         self, audience: _Audience, messages: Sequence[Publication], budget: Budget
     ) -> tuple[list[Published], list[Recipient]]:
-        """Return the messages with their recipients, and the recipients with refusals, with or without a fallback.
+        """Return the messages with their recipients, and the recipients with refusals.
 
         Each filter has its share of the steps, whatever the others have taken.
         """
@@ -121,7 +122,7 @@ class Publisher:
         routes = self._checked_routes(name, audience.routes)
         candidates = [Candidate(one.body, unpack_attributes(one.attributes), budget) for one, _ in messages]
         filters = sum(one.filter_policy is not None for one in audience.routes)
-        diverts = self._queues.supports(versions.KEPT_COPIES)
+        keeper = keeper_name(audience.topic) if self._queues.supports(versions.KEPT_COPIES) else ""
         chosen: list[list[Recipient]] = [[] for _ in messages]
         refused: list[Recipient] = []
         undecided = ""
@@ -137,10 +138,11 @@ class Publisher:
                     undecided = undecided or f"{error} Matching stopped at subscription {route.subscription.id}."
                     recipient = replace(recipient, refusal=f"its filter policy could not decide. {error}")
                 if recipient.refusal:
+                    recipient = replace(recipient, fallback=recipient.fallback or keeper)
                     refused.append(recipient)
-                if not recipient.refusal or (diverts and recipient.fallback):
+                if keeper or not recipient.refusal:
                     recipients.append(recipient)
-        if undecided and not (diverts and any(chosen)):
+        if undecided and not (keeper and any(one.fallback != keeper for each in chosen for one in each)):
             raise InvalidMessageError(undecided)
         arn = self._queues.access.topic_arn(name)
         return [

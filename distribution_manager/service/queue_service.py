@@ -27,6 +27,7 @@ from distribution_manager.core.metadata import idempotent_changes, queue_transac
 from distribution_manager.core.metadata.idempotent_changes import DoneAlreadyError
 from distribution_manager.core.metadata.redrive_tasks import RedriveTask
 from distribution_manager.core.placement.placement import NotEnoughRegionsError, Placement
+from distribution_manager.core.queue_config.keeper_queues import is_keeper
 from distribution_manager.core.queue_config.pause_attributes import PAUSE_SETTINGS, PAUSED, pause_of
 from distribution_manager.core.queue_config.queue_attributes import (
     ALLOWED_REGIONS,
@@ -111,7 +112,7 @@ class QueueService(SendCalls):
 
         Raises InvalidQueueNameError, AttributesDifferError, and the errors of ``check_attributes`` and ``check_tags``.
         """
-        if not is_queue_name(name):
+        if not is_queue_name(name) or is_keeper(name):
             raise InvalidQueueNameError(name)
         check_tags(tags)
         self.check_may_tag(name, None, tags, asker)
@@ -128,13 +129,14 @@ class QueueService(SendCalls):
         check_is_paused(given, {}, self.unix_ms)
         wanted_attributes = {key: value for key, value in (given | pause).items() if value}
         check_throughput(wanted_attributes)
-        self.check_honoured(wanted_attributes)
         self.check_policy(name, wanted_attributes.get("Policy"))
         given_factor = wanted_attributes.pop(SHADOW_FACTOR, None)
         shadow_factor = None if given_factor is None else int(given_factor)
         allowed_regions = region_names(wanted_attributes.get(ALLOWED_REGIONS, ""))
         factor = self.driver.first_shadow_factor(allowed_regions) if shadow_factor is None else shadow_factor
-        check_placement(wanted_attributes, factor, self.regions())
+        if not is_keeper(name):  # A keeper has its source's settings, which were accepted.
+            self.check_honoured(wanted_attributes)
+            check_placement(wanted_attributes, factor, self.regions())
         now_ms = self.driver.now().clock_ms
         wanted = QueueMetadata(
             queue_id=f"{self.driver.random_bits():016x}",
@@ -424,7 +426,7 @@ class QueueService(SendCalls):
                 waiting = (await self.summarize(queue, shard)).lanes
             raise CopiesWaitError(
                 "Its copies, dead letters or completion events have not reached all their queues yet. Repair the "
-                "queues that shadowq doctor names, or delete them to discard those messages."
+                "queues that shadowq doctor names, or delete them to make those messages undeliverable."
             )
 
     async def _seal(self, queue: QueueMetadata, principal: Principal, *, delivers: bool) -> None:

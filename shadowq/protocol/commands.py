@@ -188,7 +188,7 @@ class OutboxMessage(Value, frozen=True):
     first_received_ms: int = 0
     """When it was first received; 0 if it never was."""
     copy: bool = False
-    """It was made for the target, and is dropped if there is none. It counts as ``redriven``, but keeps its id."""
+    """It was made for the target, and never returns to its source. It counts as ``redriven``, but keeps its id."""
     resumes: bool = False
     """Only in an Accept: it keeps its id, since its target or its source keeps statuses."""
     recipients: tuple[Recipient, ...] = ()
@@ -466,7 +466,8 @@ class Settle(Value, frozen=True, tag=11):
     ``instead``: the queue ``missing`` does not exist. Its messages among them, except copies, go to
     the end of the outbox with this target. They need new numbers, since that queue may have accepted higher ones.
     ``lanes``: instead of ``through``, a number for each of some targets. The others' messages stay.
-    Copies for ``missing`` go to their fallbacks. Since version 6, those without one go to ``instead``.
+    Copies for ``missing`` go to their fallbacks. Since version 6, a subscriber's copy without one goes to
+    ``instead``, and every other copy and notice to ``keeper``.
     """
 
     through: int
@@ -474,6 +475,7 @@ class Settle(Value, frozen=True, tag=11):
     missing: str = ""
     instead: str = ""
     lanes: dict[str, int] = {}
+    keeper: str = ""
 
 
 class Forget(Value, frozen=True, tag=60):

@@ -57,6 +57,8 @@ def copy_for(target: str, message: OutboxMessage, unix_offset_ms: int, *, is_rep
     if message.reason:
         story = msgspec.json.encode({"reason": message.reason, "failures": []}).decode()  # as of a failed task
         content = _with_attribute(content, FAILURE_ATTRIBUTE, story)
+        if target.endswith(".fifo") and not content.group_id:  # a notice for a standard queue
+            content = replace(content, group_id=message.source)
     return replace(message, message_id=identity, content=content, target=target, recipients=(), heading=None)
 
 

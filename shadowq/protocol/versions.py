@@ -42,7 +42,8 @@ NAMED_DUPLICATES = 6
 """The name of a deduplicated send refers to the task that it duplicates (tasks/names.py)."""
 KEPT_COPIES = 6
 """A refused copy goes to its subscription's dead-letter queue, with its source and reason (Recipient.refusal). A queue
-delivers its outbox before it is deleted. A copy for a missing queue goes to its source's dead-letter queue."""
+delivers its outbox before it is deleted. A copy for a missing queue goes to its source's dead-letter queue. Where there
+is none, it goes to the source's keeper (Settle.keeper)."""
 BOUND_CONSENT = 6
 """A new queue gets what was meant for its name only if its creator may (QueueMetadata.closed_to, reply_owner)."""
 REPORTED_ENCRYPTION = 6

@@ -24,7 +24,7 @@ from shadowq_tools.cli.arguments import ATTENTION
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
 from tests.backups import Place, shadowq
-from tests.topic_clients import TOPIC_ARN, Clients
+from tests.topic_clients import QUEUE_ARN, TOPIC_ARN, Clients
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
@@ -150,6 +150,34 @@ def test_a_topic_is_deleted_under_load_and_loses_no_publish(cluster: LocalCluste
     for queue in queues:
         found = clients.sqs.get_queue_attributes(QueueUrl=clients.url(queue), AttributeNames=["All"])["Attributes"]
         assert int(found["ApproximateNumberOfMessages"]) == len(acknowledged)
+
+
+@pytest.mark.parametrize(("stem", "ending"), [("kept", ""), ("ordered", ".fifo")])
+def test_a_copy_for_a_deleted_queue_is_kept_and_redriven(
+    cluster: LocalCluster, clients: Clients, stem: str, ending: str
+) -> None:
+    name, sqs, sns = stem + ending, clients.sqs, clients.sns
+    sns.create_topic(Name=name, Attributes={"FifoTopic": "true"} if ending else {})
+    create = partial(sqs.create_queue, QueueName=name, Attributes={"FifoQueue": "true"} if ending else {})
+    url = create()["QueueUrl"]
+    subscription = sns.subscribe(TopicArn=TOPIC_ARN + name, Protocol="sqs", Endpoint=QUEUE_ARN + name)
+    sqs.delete_queue(QueueUrl=url)
+    clients.publish(name, "a", **({"MessageGroupId": "g", "MessageDeduplicationId": "a"} if ending else {}))
+    until(lambda: not clients.waiting(name))
+    names = [one["name"] for one in cluster.admin.call(routes.QUEUES({}))["queues"]]
+    (keeper,) = (one for one in names if one.startswith(f"shadowq-undelivered-{stem}-"))
+    assert "QueueUrls" not in sqs.list_queues(QueueNamePrefix="shadowq-")
+    with pytest.raises(sqs.exceptions.ClientError, match="AccessDenied"):
+        sqs.receive_message(QueueUrl=clients.url(keeper))
+    with pytest.raises(sqs.exceptions.ClientError, match="undeliverable"):
+        sqs.create_queue(QueueName=keeper, Attributes={"FifoQueue": "true"} if ending else {})
+    assert "its queue does not exist" in json.dumps(run(cluster, f"messages causes {keeper}"))
+    create()
+    run(cluster, f"messages redrive {keeper} --source {name}")
+    assert until(lambda: clients.bodies(name)) == ["a"]
+    sns.unsubscribe(SubscriptionArn=subscription["SubscriptionArn"])
+    sns.delete_topic(TopicArn=TOPIC_ARN + name)
+    until(lambda: keeper not in [one["name"] for one in cluster.admin.call(routes.QUEUES({}))["queues"]])
 
 
 def test_a_policy_that_denies_everybody_is_removed(cluster: LocalCluster, clients: Clients) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import ExitStack, nullcontext
-from functools import partial
+from functools import cached_property, partial
 
 import msgspec
 
@@ -23,6 +23,7 @@ from distribution_manager.core.etcd.records import (
     queue_id_of,
 )
 from distribution_manager.core.etcd.transactions import KeyValue, Put, Transaction
+from distribution_manager.core.queue_config.keeper_queues import keeper_attributes
 from tests.cluster.faulty_etcd import FaultyEtcd
 from tests.cluster.loop import MS, SECOND
 from tests.cluster.process import Process
@@ -255,6 +256,19 @@ class World(Chance):
 
         create_next()
 
+    def _create_keepers(self) -> None:
+        """As service/keepers.py does."""
+        for manager in self.manager_list:
+            while manager.alive and manager.core.env.wanted_keepers:
+                name, source = manager.core.env.wanted_keepers.popitem()
+                queue = {"name": name, "factor": source.shadow_factor, "attributes": keeper_attributes(source)}
+                del queue["attributes"]["ShadowFactor"]
+                self._keeper_maker.create(queue, lambda: None)
+
+    @cached_property
+    def _keeper_maker(self) -> Client:
+        return Client(self, "keeper-maker")
+
     def _start_clients(self, kind: Callable[[World, str], Client]) -> None:
         tasks, flows = self.plan.tasks, self.plan.flows
         if tasks is not None:
@@ -413,4 +427,5 @@ class World(Chance):
         self.cluster.tick(self.loop.now_us // MS)
         self.owners.check_recorded()
         self.verdicts.look()
+        self._create_keepers()
         self.loop.later(LEASE_TICK_US, self._lease_tick)

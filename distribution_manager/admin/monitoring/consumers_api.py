@@ -20,6 +20,7 @@ from distribution_manager.admin.monitoring.activity import NAMED_MAX, SEARCHED_Q
 from distribution_manager.admin.monitoring.queue_trouble import TroubleRules, added
 from distribution_manager.admin.route_dispatch import Call, handles
 from distribution_manager.core.etcd.records import QueueMetadata
+from distribution_manager.core.queue_config.keeper_queues import is_keeper
 from distribution_manager.core.queue_config.pause_attributes import pause_of
 from distribution_manager.service.consumer_registry import LISTED_S, QueueTally
 from distribution_manager.service.queue_lookup import dead_letter_queue
@@ -210,7 +211,7 @@ class ConsumersApi(Handlers):
 
     async def _search(self) -> None:
         queues, judge = list(self._core.directory.queues.values()), self._judge(math.inf)
-        targets = {dead_letter_queue(queue) async for queue in one_by_one(queues)}
+        targets = {one.name if is_keeper(one.name) else dead_letter_queue(one) async for one in one_by_one(queues)}
         paused, failing, waiting = list[str](), list[tuple[float, str]](), list[tuple[float, str]]()
         async for queue in one_by_one(queues):
             if pause_of(queue.attributes, judge.unix_ms):

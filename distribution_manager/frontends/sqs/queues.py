@@ -5,8 +5,9 @@ from __future__ import annotations
 import base64
 import binascii
 from collections.abc import Iterable
-from itertools import filterfalse, islice, takewhile
+from itertools import islice, takewhile
 
+from distribution_manager.core.queue_config.keeper_queues import is_keeper
 from distribution_manager.core.queue_config.pause_attributes import without_ended_pause
 from distribution_manager.core.queue_config.task_attributes import is_task_attribute
 from distribution_manager.frontends.sqs import errors, task_forms
@@ -52,6 +53,8 @@ async def create_queue(call: Call, request: CreateQueueRequest) -> QueueUrlResul
     wants_fifo = given.get("FifoQueue", "").lower() == "true"
     if wants_fifo != name.endswith(".fifo") or not is_queue_name(name):
         raise invalid_parameter(_FIFO_NAME_RULE if wants_fifo else _NAME_RULE)
+    if is_keeper(name):
+        raise invalid_parameter("ShadowQ gives such names to its queues for undeliverable messages. Choose another.")
     call.check_permission(name)
     tags = request.tags or request.capital_tags or {}
     if tags:
@@ -149,7 +152,8 @@ async def list_queues(call: Call, request: ListQueuesRequest) -> ListQueuesResul
     prefix = request.queue_name_prefix or ""
     first = max(prefix, decode_token(request.next_token or ""))
     found = takewhile(lambda name: name.startswith(prefix), call.queues.queue_names(first))
-    names, token = _page(filterfalse(is_topic, found), request.next_token, request.max_results)
+    shown = (name for name in found if not (is_topic(name) or is_keeper(name)))
+    names, token = _page(shown, request.next_token, request.max_results)
     return ListQueuesResult([call.queue_url(name) for name in names] or None, token)
 
 

@@ -14,7 +14,7 @@ from shadow_nodes.core.machine.backlog.message import Message
 from shadow_nodes.core.machine.state import State
 from shadowq.protocol import versions
 from shadowq.protocol.attribute_filters import has_attributes
-from shadowq.protocol.commands import Content, Heading, OutboxMessage, Published, Recipient
+from shadowq.protocol.commands import Content, Heading, OutboxMessage, Published, Recipient, Settle
 from shadowq.protocol.damage import is_lost
 from shadowq.protocol.history import Fate
 from shadowq.protocol.ids import NOTICE_COUNTER, derived_id, message_id
@@ -50,18 +50,24 @@ def publish_to_topic(state: State, published: Published, identity: tuple[int, in
     return key
 
 
-def keep_undeliverable(state: State, copy: OutboxMessage, missing: str, dead_letter_queue: str) -> None:
-    """Pass a copy for a missing queue to its subscription's dead-letter queue, or else to this queue's, if any."""
-    if state.version < versions.KEPT_COPIES or copy.reason:
-        dead_letter_queue = ""
+def keep_undeliverable(state: State, copy: OutboxMessage, settle: Settle) -> None:
+    """Pass a copy for a missing queue to its subscription's dead-letter queue, or this queue's, or the keeper.
+
+    A notice has a result, which is not meant for the readers of dead letters. So it goes to the keeper at once.
+    """
+    instead = ""
+    if state.version >= versions.KEPT_COPIES:
+        instead = settle.instead if settle.instead and copy.recipients and not copy.reason else settle.keeper
+    if copy.copy and not copy.recipients:
+        copy = replace(copy, target="", owner="", recipients=(Recipient(copy.target),))
     for one in copy.recipients:
-        if one.queue == missing and (fallback := one.fallback or dead_letter_queue):
+        if one.queue == settle.missing and (fallback := one.fallback or instead):
             pass_to_fallback(state, copy, replace(one, fallback=fallback))
 
 
 def pass_to_fallback(state: State, copy: OutboxMessage, recipient: Recipient) -> None:
     """The dead letter is a message of its own, because several subscriptions may have the same fallback."""
-    if state.version >= versions.KEPT_COPIES or recipient.refusal:
+    if (state.version >= versions.KEPT_COPIES or recipient.refusal) and not copy.reason:
         copy = replace(copy, source=recipient.queue, reason=recipient.refusal or NO_SUBSCRIBER)
     state.outbox.put_again(copy, fifo=False, recipients=(Recipient(recipient.fallback, recipient.subscription),))
 

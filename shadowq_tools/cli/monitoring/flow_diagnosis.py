@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 
 from distribution_manager.core.limits import OUTBOX_COPIED_BYTES_MAX, OUTBOX_MESSAGES_MAX
+from distribution_manager.core.queue_config.keeper_queues import is_keeper
 from shadowq.admin.status import QueueStatus, ReplicaStatus
 from shadowq.protocol.commands import OUTSIDE
 from shadowq.protocol.topics import is_topic
@@ -60,7 +61,7 @@ def queue_troubles(look: Look) -> Iterator[Finding]:
 def notes(look: Look) -> Iterator[str]:
     """What is no finding, but should not pass unseen: dead letters, and what is not known about consumers."""
     targets = {queue["dead_letter_queue"] for queue in look.status["queues"]}
-    queues = (queue for queue in look.status["queues"] if queue["name"] in targets)
+    queues = (queue for queue in look.status["queues"] if queue["name"] in targets or is_keeper(queue["name"]))
     if names := [
         one["name"]
         for one in queues
@@ -117,20 +118,19 @@ def _outbox_finding(queue: QueueStatus, count: int, state: str, targets: str) ->
     )
     remedy = (
         "If a target is out of disk space, slow or without a quorum: shadowq why TARGET. Create a missing dead-letter "
-        "queue again, or put back a queue that a recovery has left out. Deleting a subscriber's queue discards its "
-        "copies; if it is missing, create it first."
+        "queue again, or put back a queue that a recovery has left out. Deleting a subscriber's queue makes its "
+        "copies dead letters; if it is missing, create it first. A queue named shadowq-undelivered-… is created once "
+        "etcd and enough regions are up."
     )
     return Finding("outbox", queue["name"], problem, remedy)
 
 
 def _subscribers(before: QueueStatus, queue: QueueStatus) -> Iterator[Finding]:
     if before.get("missing_subscribers") and (missing := queue["missing_subscribers"]):
-        problem = f"its CopyTo names queues that do not exist, so their copies are dropped: {first_names(missing)}"
+        problem = f"its CopyTo names queues that do not exist, so they get no copies: {first_names(missing)}"
         remedy = "Create them again, or take them out of CopyTo."
         if is_topic(queue["name"]):
-            problem = (
-                f"subscribed queues do not exist, so their copies are dropped or dead-lettered: {first_names(missing)}"
-            )
+            problem = f"subscribed queues do not exist, so they get no copies: {first_names(missing)}"
             remedy = "Create them again, or unsubscribe them."
         yield Finding("subscriber", queue["name"], problem, remedy)
     if before.get("denying_subscribers") and (denying := queue.get("denying_subscribers")):

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from itertools import zip_longest
 from typing import NamedTuple
 
+from distribution_manager.core.queue_config.keeper_queues import is_keeper
 from shadowq.protocol import commands
 from shadowq.protocol.commands import (
     Act,
@@ -221,6 +222,7 @@ class Travels:
                 if applied.entry.seq > origin.end_seq:
                     book.enter(applied, ids, {})
         self._enter_departures(inherited)
+        self._deleted_names = {life.name for life in lives.values() if life.deleted}
         accepted = (one for book in self._books.values() for one in book.accepted.values())
         self._missed_subscribers = {one.source for one in accepted if one.copy and one.reason}
         """Their copies became dead letters, which a redrive sends to them."""
@@ -319,6 +321,8 @@ class Travels:
             copies = life.name in first.subscribers
             most = 1 if copies else asked[life.name]
             is_owed = ended and not life.deleted and life.created_us < first.at_us and (copies or origin is None)
+            if is_keeper(life.name):  # It gets the notices for queues that were missing.
+                most, is_owed = sum(count for name, count in asked.items() if name in self._deleted_names), False
             if twin and not min(most, is_owed) <= got[twin] <= most:
                 report("copies" if copies else "notices", f"{life.name} got {got[twin]} for {stay}, not {most}")
 

@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.limits import OUTBOX_RETRY_MS
+from distribution_manager.core.queue_config.keeper_queues import keeper_name
 from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
 from shadow_nodes.core.machine.tasks.failure_attribute import with_failure
 from shadowq.protocol.commands import (
@@ -62,6 +63,8 @@ class Facts:
     lives: dict[str, Life] = field(default_factory=dict)
     written: list[tuple[int, QueueMetadata]] = field(default_factory=list)
     acknowledged: list[tuple[int, QueueMetadata]] = field(default_factory=list)
+    upgraded_us: float = inf
+    """From then on, every manager and shard is known to work at the newest version."""
 
 
 class Stored(NamedTuple):
@@ -143,7 +146,7 @@ class Deliveries:
                     if one.message_id not in self._sent and not one.content.body.startswith("drain."):
                         self._report("unexpected", f"{life.name} got {one.content.body[:200]}, which is in no log")
                     continue
-                got = self._opened(life, identity, one.content, stored)
+                got = self._opened(life, identity, one.content, stored, one.source)
                 self._got[identity].append(got)
                 lane = got.subscriber, stored.content.group_id
                 if life.name.endswith(".fifo") and places.get(lane, -1) > stored.place:
@@ -154,15 +157,15 @@ class Deliveries:
         """A copy has an id of its own, so its body tells where it comes from."""
         return self._by_body.get(json.loads(copy.body).get("Message") if copy.body.startswith("{") else copy.body)
 
-    def _opened(self, life: Life, identity: MessageId, copy: Content, stored: Stored) -> Got:
+    def _opened(self, life: Life, identity: MessageId, copy: Content, stored: Stored, source: str) -> Got:
         body = stored.content.body
         if copy.group_id != ("" if self._plan.ending and not life.name.endswith(".fifo") else stored.content.group_id):
             self._report("contents", f"{life.name} got {body} in the group {copy.group_id}")
         if not copy.body.startswith("{"):
-            published = with_failure(copy, "") if life.name == self._plan.spare else copy  # A dead letter says why.
+            published = with_failure(copy, "") if source else copy  # A dead letter says why.
             if (copy.body, published.attributes) != (body, stored.content.attributes):
                 self._report("contents", f"{life.name} got {copy} for {body}")
-            return Got(life, self._plan.falling_back[0] if life.name == self._plan.spare else life.name, "")
+            return Got(life, self._plan.falling_back[0] if life.name == self._plan.spare else source or life.name, "")
         envelope = json.loads(copy.body)
         wanted = {
             "Message": body,
@@ -198,7 +201,7 @@ class Deliveries:
             self._check_publish(history, identity, stored, began_us[stored.content.body])
         for identity, stored in self._sent.items():
             for name in STUCK, STEADY:
-                self._check_count(history, identity, stored, name, owed=True, fallback="")
+                self._check_count(history, identity, stored, name, owed=True)
         self._check_dead_letters(history)
         for op, identity, body in acknowledged(history) if history.drained else ():
             stored = self._published.get(identity)
@@ -220,7 +223,11 @@ class Deliveries:
     def _check_publish(self, history: History, identity: MessageId, stored: Stored, began_us: int) -> None:
         body, records = stored.content.body, self._possible_records(began_us, stored.at_us)
         matching = [one for record in records for one in subscriptions_of(record.attributes) if matches(one, body)]
-        allowed = {(one.queue, "" if one.raw else one.id, to) for one in matching for to in (one.queue, one.fallback)}
+        allowed = {
+            (one.queue, "" if one.raw else one.id, to)
+            for one in matching
+            for to in (one.queue, one.fallback or keeper_name(records[0]))
+        }
         for got in self._got[identity]:
             self.happened["copies" if got.life.name == got.subscriber else "copies for fallbacks"] += 1
             if (got.subscriber, got.subscription, got.life.name) not in allowed:
@@ -228,12 +235,9 @@ class Deliveries:
                 self._report("filters", f"{got.life.name} got {body} for {got[1:]}, against the records {versions}")
         for name in self._plan.subscribers:
             owed = sum(one.queue == name for one in matching) == len(records)
-            fallback = self._plan.spare if name in self._plan.falling_back else ""
-            self._check_count(history, identity, stored, name, owed=owed, fallback=fallback)
+            self._check_count(history, identity, stored, name, owed=owed)
 
-    def _check_count(
-        self, history: History, identity: MessageId, stored: Stored, name: str, *, owed: bool, fallback: str
-    ) -> None:
+    def _check_count(self, history: History, identity: MessageId, stored: Stored, name: str, *, owed: bool) -> None:
         body, life = stored.content.body, self._lasting.get(name)
         got = [one.life for one in self._got[identity] if one.subscriber == name]
         if any(got.count(one) > 1 for one in got) or sum(not one.deleted for one in got) > 1:
@@ -244,8 +248,12 @@ class Deliveries:
             if life not in got:
                 self._report("lost", f"{name} did not get {body}, which was stored at {stored.at_us / SECOND} s")
             self._check_prompt(history, identity, name, stored.at_us)
-        elif fallback and not got and (identity, name) not in self._buried:
-            self._report("lost", f"neither {name} nor its fallback got {body}")
+        elif not got and (identity, name) not in self._buried and self._must_keep(name, stored):
+            self._report("lost", f"neither {name} nor a queue for its dead letters got {body}")
+
+    def _must_keep(self, name: str, stored: Stored) -> bool:
+        """Before version 6, only a subscription's fallback keeps a copy."""
+        return name in self._plan.falling_back or stored.at_us > self._facts.upgraded_us
 
     def _check_dead_letters(self, history: History) -> None:
         """A message is a dead letter once its timeout has ended, and a receive then gets less than it has asked for."""
@@ -266,7 +274,7 @@ class Deliveries:
                 ids |= {one.key: one.message_id for one in result.messages}
         deleted = {ids[key] for op in history.of("delete", self._id_of(COPYING)) for key, _ in op.handles}
         for identity, stored in self._sent.items():
-            self._check_count(history, identity, stored, DEAD_LETTERS, owed=False, fallback="")
+            self._check_count(history, identity, stored, DEAD_LETTERS, owed=False)
             is_dead_letter = any(one.subscriber == DEAD_LETTERS for one in self._got[identity])
             if history.drained and not is_dead_letter and identity not in deleted:
                 self._report("lost", f"{stored.content.body} was not deleted, and is no dead letter")

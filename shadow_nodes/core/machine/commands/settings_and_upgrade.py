@@ -113,7 +113,7 @@ def settle(state: State, command: Settle) -> None:
         for message in outbox.lane(missing, command.lanes.get(missing, command.through)):
             if command.instead and not message.copy:
                 outbox.put_again(message, state.settings.fifo, target=command.instead)
-            fan_out.keep_undeliverable(state, message, missing, command.instead)
+            fan_out.keep_undeliverable(state, message, command)
     for group_id in outbox.settle(command.lanes or dict.fromkeys(outbox.lanes, command.through)):
         outbox_changed(state, group_id)
     if state.version >= log_versions.RISING_NUMBERS:

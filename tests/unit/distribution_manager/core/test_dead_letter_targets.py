@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from distribution_manager.core.etcd.records import ShardRecord, encode_record, meta_key, queue_key, shard_record_key
+from distribution_manager.core.queue_config.keeper_queues import keeper_name
 from shadow_nodes.core.machine import fan_out
 from shadow_nodes.core.machine.state import State
 from shadowq.protocol.commands import Accept, Content, Receive, Recipient, Send, Settle, Submit, decode_entry
@@ -111,12 +112,14 @@ def test_copies_for_missing_subscribers_are_dead_letters_with_their_source(fifo:
 
 
 @pytest.mark.parametrize("policy", ["gone", "a", "q"])
-def test_a_copy_is_counted_and_dropped_if_no_other_queue_can_keep_it(policy: str) -> None:
+def test_a_copy_is_counted_and_waits_for_the_keeper_if_no_other_queue_can_keep_it(policy: str) -> None:
     site = Site(fifo=False, CopyTo="a")
     site.set_policy(policy)
     site.world.run(1_000)
     site.send("m")
-    assert site.held() == {"q": ["m"]}
+    assert site.held() == {"q": ["m"], "outbox": ["m"]}
+    site.create(keeper := keeper_name(site.world.queue))
+    assert site.held() == {"q": ["m"], keeper: ["m"]}
     assert any(one.core.env.observers.undeliverable_copies for one in site.world.managers.values())
 
 

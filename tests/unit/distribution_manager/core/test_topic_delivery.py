@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from distribution_manager.core.etcd.records import ShardRecord, encode_record, meta_key, queue_key, shard_record_key
 from distribution_manager.core.manager_messages import Verdict
+from distribution_manager.core.queue_config.keeper_queues import keeper_name
 from distribution_manager.core.shard import summaries
 from shadow_nodes.core import response_size, salvage
 from shadowq.protocol.commands import (
@@ -43,13 +44,25 @@ class Site:
         self.stuck: set[str] = set()
         self.entries: dict[tuple[str, int], list[Command]] = {}
         for name in names:
-            queue = replace(world.queue, queue_id=f"{0xF0 + len(self.shards):016x}", name=name)
-            shard = self.shards[name] = queue.home
-            world.put(shard_record_key(shard), encode_record(ShardRecord(primary="a", replicas=world.record.replicas)))
-            world.put(meta_key(queue.queue_id), encode_record(queue))
-            world.put(queue_key(name), queue.queue_id.encode())
+            self.create(name)
         world.loses = self._loses
         world.run(1_000)
+
+    def create(self, name: str) -> None:
+        world = self.world
+        queue = replace(world.queue, queue_id=f"{0xF0 + len(self.shards):016x}", name=name)
+        shard = self.shards[name] = queue.home
+        world.put(shard_record_key(shard), encode_record(ShardRecord(primary="a", replicas=world.record.replicas)))
+        world.put(meta_key(queue.queue_id), encode_record(queue))
+        world.put(queue_key(name), queue.queue_id.encode())
+
+    def kept(self) -> list:
+        """Creates the keeper that a manager asks for, and returns what then arrives there."""
+        (name,) = {name for one in self.world.managers.values() for name in one.core.env.wanted_keepers}
+        self.create(name)
+        self.world.run(5_000)
+        assert self.world.ask(None)[2].outbox == 0
+        return list(self.world.nodes["a"].core.replicas[self.shards[name]].machine.browse())
 
     def _loses(self, source: str, target: str, message: object) -> bool:
         if isinstance(message, Append):
@@ -132,12 +145,16 @@ def test_at_the_bound_publishes_are_refused_and_nothing_is_dropped(
     assert [body[0] for body in site.held("stuck")] == list("abce")
 
 
-def test_copies_for_a_missing_queue_go_to_its_fallback_or_nowhere() -> None:
+def test_copies_for_a_missing_queue_go_to_its_fallback_or_wait_for_the_keeper() -> None:
     site = Site("dead", "well")
     site.publish("kept", Recipient("gone", "", "dead"), Recipient("well"))
-    site.publish("dropped", Recipient("gone"))
+    site.publish("without", Recipient("gone"))
+    site.publish("both gone", Recipient("gone", "", "gone too"))
+    site.world.run(10_000)
+    site.publish("later", Recipient("well"))
     site.world.run(1_000)
-    assert (site.held("dead"), site.held("well"), site.world.ask(None)[2].outbox) == (["kept"], ["kept"], 0)
+    assert (site.held("dead"), site.held("well"), site.world.ask(None)[2].outbox) == (["kept"], ["kept", "later"], 2)
+    assert [(one.content.body, one.source) for one in site.kept()] == [("without", "gone"), ("both gone", "gone")]
 
 
 def test_copies_wait_for_a_queue_that_a_recovery_has_left_out() -> None:
@@ -147,9 +164,10 @@ def test_copies_wait_for_a_queue_that_a_recovery_has_left_out() -> None:
         site.world.run(30_000)
     assert site.world.managers["m1"].core.recoveries.recorded.left_out == ("away",)
     site.publish("kept", Recipient("away"), Recipient("well"))
-    site.publish("dropped", Recipient("gone"))
+    site.publish("undeliverable", Recipient("gone"))
     site.world.run(10_000)
-    assert (site.held("well"), site.world.ask(None)[2].outbox) == (["kept"], 1)
+    waiting = site.world.nodes["a"].core.replicas[SHARD].machine.read_outbox(0, 100)
+    assert (site.held("well"), [one.target for one in waiting]) == (["kept"], ["away", keeper_name(site.world.queue)])
 
 
 @pytest.mark.parametrize("attempts", [(1, 2), (2, 1), (0, 0), (1, 1)])
@@ -215,10 +233,11 @@ def test_a_closed_queue_gets_no_copies_and_no_dead_letters_until_it_is_opened() 
         site.world.run(1_000)
         site.world.ask(Receive(1, visibility_timeout_ms=100))
     site.world.run(5_000)
-    assert (site.held("closed"), site.held("well"), site.world.ask(None)[2].outbox) == ([], ["a"], 1)
+    assert (site.held("closed"), site.held("well"), site.world.ask(None)[2].outbox) == ([], ["a"], 2)
     site.change("closed", closed_to=())
     site.world.run(5_000)
     assert site.held("closed") == ["a"], "the dead letter has waited"
+    assert [(one.content.body, one.source) for one in site.kept()] == [("a", "closed")]
 
 
 def test_a_completion_event_goes_to_no_queue_of_another_creator() -> None:
@@ -229,7 +248,19 @@ def test_a_completion_event_goes_to_no_queue_of_another_creator() -> None:
     site.world.ask(Delete([(one.key, one.delivery) for one in tasks], tuple(f"for {one}." for one in owners)))
     site.world.run(5_000)
     assert [[one for one in owners if f"for {one}." in body] for body in site.held("replies")] == [["bob"], [""]]
-    assert site.world.ask(None)[2].outbox == 0
+    assert [("for ann." in one.content.body, one.source) for one in site.kept()] == [(True, "replies")] * 2
+
+
+def test_a_completion_event_of_a_fifo_queue_is_kept_apart_from_its_dead_letters() -> None:
+    site = Site("dead.fifo", source="q.fifo")
+    policy = '{"deadLetterTargetArn": "arn:aws:sqs:r:0:dead.fifo", "maxReceiveCount": 1}'
+    site.change("q.fifo", attributes={"RedrivePolicy": policy})
+    site.world.ask(Submit([Content("t", group_id="g", deduplication_id="t", task=TaskOptions(reply_to="gone"))]))
+    (task,) = site.world.ask(Receive(10))[1].messages
+    site.world.ask(Delete([(task.key, task.delivery)], ("the result",)))
+    site.world.run(5_000)
+    (event,) = site.kept()
+    assert ("the result" in event.content.body, event.content.group_id, site.held("dead.fifo")) == (True, "gone", [])
 
 
 def test_a_sealed_queue_waits_neither_for_a_sealed_target_nor_a_missing_one_nor_a_bridge() -> None:

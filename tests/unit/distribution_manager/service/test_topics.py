@@ -13,6 +13,7 @@ from distribution_manager.core.etcd.records import Grant
 from distribution_manager.core.events import CopiesUndeliverable
 from distribution_manager.core.limits import UNDELIVERABLE_LOG_PERIOD_MS
 from distribution_manager.core.manager_messages import Verdict
+from distribution_manager.core.queue_config.keeper_queues import keeper_name
 from distribution_manager.core.queue_config.topic_attributes import Consent, subscriptions_of
 from distribution_manager.driver import Answer
 from distribution_manager.service import queue_service as service
@@ -25,6 +26,7 @@ from distribution_manager.service.errors import (
     SubscriptionDiffersError,
     TooManySubscriptionsError,
 )
+from distribution_manager.service.keepers import create_keeper
 from distribution_manager.service.publishing import is_shut_out
 from distribution_manager.service.retry_headers import NO_INVOCATION
 from distribution_manager.service.topic_service import TopicService
@@ -185,6 +187,7 @@ async def test_refused_copies_become_dead_letters_of_their_queues(site: Site) ->
     for name in "a", "b":
         await site.subscribe(name, raw=True, fallback="dead")
     await site.subscribe("c", raw=True)
+    await create_keeper(queues, site.first)
     for name in "abc":
         await queues.change_queue(site.manager.find(name), ASKER[0], {"Policy": json.dumps({"Statement": [deny]})})
     queues.access.enforced = True
@@ -192,6 +195,7 @@ async def test_refused_copies_become_dead_letters_of_their_queues(site: Site) ->
     await site.topics.publish(site.first, [(Content("kept"), "")], (publisher, {}), NO_INVOCATION)
     assert [site.held(name) for name in ("a", "b", "c", "dead")] == [[], [], [], ["kept", "kept"]]
     assert reasons(site, "dead") == [(name, "its queue's policy does not allow the topic") for name in "ab"]
+    assert reasons(site, keeper_name(site.first)) == [("c", "its queue's policy does not allow the topic")]
     assert site.manager.core.env.observers.undeliverable_copies == 3
     assert [one.name for one in queues.dead_letter_subscribers("dead")] == ["a", "b"]
 
@@ -206,12 +210,14 @@ async def test_a_filter_that_cannot_decide_costs_only_its_subscriber(site: Site,
     await site.subscribe("b", raw=True, filter_policy=costly, scope="MessageBody")
     await site.subscribe("c", raw=True, filter_policy='{"event": ["paid"]}')
     await site.subscribe("d", raw=True)
+    await create_keeper(site.manager.queues, site.first)
     batch = [(Content(f'{{"k": {value}}}', pack_attributes([("event", "String", "paid")])), "")] * 2
     await site.topics.publish(site.first, batch, ASKER, NO_INVOCATION)
     assert [len(site.held(name)) for name in "abcd"] == [0, 0, 2, 2]
     assert [(source, why[:34]) for source, why in reasons(site, "dead")] == [
         ("a", "its filter policy could not decide")
     ] * 2
+    assert [source for source, _ in reasons(site, keeper_name(site.first))] == ["b", "b"]
     assert site.manager.core.env.observers.undeliverable_copies == 4
     site.manager.core.env.version = KEPT_COPIES - 1
     with pytest.raises(InvalidMessageError, match="Matching stopped at subscription"):

@@ -1,0 +1,53 @@
+"""The queue in which ShadowQ keeps a queue's or topic's undeliverable messages, if no dead-letter queue takes them.
+
+Model: a source has one *keeper*, whose name has the source's id. It is an ordinary queue, made at the first need
+(service/keepers.py). Until it exists, the messages wait in the source's outbox.
+Invariants: it is placed and encrypted like its source. No access key can read it, whatever names its grants match.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+
+from distribution_manager.core.etcd.records import QueueMetadata
+from distribution_manager.core.queue_config.history_attributes import HISTORY
+from distribution_manager.core.queue_config.queue_attributes import ALLOWED_REGIONS, SHADOW_FACTOR, asked_encryption
+from shadowq.protocol.dead_letter_queues import ENCRYPTED
+from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX, RETENTION_SECONDS_MAX
+from shadowq.protocol.topics import TOPIC_PREFIX
+
+KEEPER_PREFIX = "shadowq-undelivered-"
+_NAME = re.compile(rf"{KEEPER_PREFIX}.*-[0-9a-f]{{16}}(\.fifo)?")
+_ALLOWED = ("DeleteQueue", "GetQueueAttributes", "GetQueueUrl")
+_DENY = {"Effect": "Deny", "Principal": "*", "NotAction": [f"sqs:{one}" for one in _ALLOWED], "Resource": "*"}
+
+
+def is_keeper(name: str) -> bool:
+    return _NAME.fullmatch(name) is not None
+
+
+def keeper_name(source: QueueMetadata) -> str:
+    stem, fifo, _ = source.name.removeprefix(TOPIC_PREFIX).partition(".fifo")
+    ending = f"-{source.queue_id}{fifo}"
+    return (KEEPER_PREFIX + stem)[: QUEUE_NAME_CHARACTERS_MAX - len(ending)] + ending
+
+
+def source_id(keeper: str) -> str:
+    return keeper.removesuffix(".fifo").rpartition("-")[2]
+
+
+def inherited(source: QueueMetadata) -> dict[str, str]:
+    """Return the attributes in which a keeper follows its source. Those that it must not have are empty."""
+    attributes = {name: source.attributes.get(name, "") for name in (ALLOWED_REGIONS, HISTORY)}
+    return attributes | {ENCRYPTED: "true" if asked_encryption(source.attributes) else ""}
+
+
+def keeper_attributes(source: QueueMetadata) -> dict[str, str]:
+    attributes = inherited(source) | {
+        "FifoQueue": "true" if source.fifo else "",
+        "MessageRetentionPeriod": str(RETENTION_SECONDS_MAX),
+        "Policy": json.dumps({"Version": "2012-10-17", "Statement": [_DENY]}),
+        SHADOW_FACTOR: str(source.shadow_factor),
+    }
+    return {name: text for name, text in attributes.items() if text}

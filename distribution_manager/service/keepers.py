@@ -1,0 +1,78 @@
+"""Makes the keepers that this manager's outboxes wait for, and looks after all of them.
+
+Model: see core/queue_config/keeper_queues.py. A delivery that misses its keeper asks again at each retry.
+Invariant: a keeper is deleted only if it is empty and its source is gone, so that nothing more can arrive.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable
+from itertools import count, takewhile
+
+from msgspec.structs import replace
+
+from distribution_manager.access.principals import INTERNAL
+from distribution_manager.core.etcd.records import QueueMetadata
+from distribution_manager.core.queue_config import keeper_queues
+from distribution_manager.core.queue_config.keeper_queues import KEEPER_PREFIX, is_keeper, keeper_name
+from distribution_manager.service.queue_service import QueueService
+from distribution_manager.service.retry_headers import NO_INVOCATION
+from shadowq.protocol.errors import RejectedError
+
+LOOK_SECONDS = 0.25
+LOOKS_PER_SWEEP = 40
+
+log = logging.getLogger(__name__)
+
+
+async def run_keepers(queues: QueueService) -> None:
+    """Runs until cancelled. A sweep may wait for a queue without a quorum, so it runs beside the rest."""
+    wanted = queues.driver.core.env.wanted_keepers
+    async with asyncio.TaskGroup() as group:
+        sweep = None
+        for look in count(1):
+            await asyncio.sleep(LOOK_SECONDS)
+            while wanted:
+                name, source = wanted.popitem()
+                await _attempt(name, create_keeper(queues, source))
+            if not look % LOOKS_PER_SWEEP and queues.driver.core.env.speaks_for_all and (not sweep or sweep.done()):
+                sweep = group.create_task(sweep_keepers(queues))
+
+
+async def create_keeper(queues: QueueService, source: QueueMetadata) -> None:
+    name = keeper_name(source)
+    await queues.create_checked(name, keeper_queues.keeper_attributes(source), {}, None, NO_INVOCATION)
+    log.warning("queue %s keeps the undeliverable messages of %s", name, source.name)
+
+
+async def sweep_keepers(queues: QueueService) -> None:
+    names = takewhile(lambda name: name.startswith(KEEPER_PREFIX), queues.queue_names(KEEPER_PREFIX))
+    for name in list(filter(is_keeper, names)):
+        await _attempt(name, _look_after(queues, name))
+
+
+async def _look_after(queues: QueueService, name: str) -> None:
+    directory, source_id = queues.driver.directory, keeper_queues.source_id(name)
+    if (keeper := directory.queue(name)) is None:
+        return
+    if (source := directory.queues.get(source_id)) is not None:
+        if name == keeper_name(source) and _following(keeper, source) != keeper:
+            await queues.edit_record(keeper, lambda record: _following(record, source))
+    elif source_id in directory.tombstones:
+        summaries = await queues.summarize_all(keeper)
+        if not any(one.held or one.outbox for one in summaries.values()):
+            await queues.delete_queue(keeper, INTERNAL)
+
+
+def _following(keeper: QueueMetadata, source: QueueMetadata) -> QueueMetadata:
+    attributes = {name: text for name, text in (keeper.attributes | keeper_queues.inherited(source)).items() if text}
+    return replace(keeper, attributes=attributes, shadow_factor=source.shadow_factor)
+
+
+async def _attempt(name: str, work: Awaitable[None]) -> None:
+    try:
+        await work
+    except RejectedError as error:
+        log.warning("queue %s cannot be created or changed yet: %s", name, error)

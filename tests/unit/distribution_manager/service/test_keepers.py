@@ -1,0 +1,73 @@
+"""The queues that keep undeliverable messages: their names, their readers, and their life."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+
+import pytest
+
+from distribution_manager.access.access_control import AccessDeniedError
+from distribution_manager.access.policy import ACTIONS
+from distribution_manager.access.principals import INTERNAL, Principal
+from distribution_manager.core.etcd.records import Grant, QueueMetadata
+from distribution_manager.core.queue_config.keeper_queues import is_keeper, keeper_attributes, keeper_name, source_id
+from distribution_manager.service.errors import InvalidQueueNameError
+from distribution_manager.service.keepers import create_keeper, sweep_keepers
+from shadowq.protocol.commands import Content, Purge
+from shadowq.protocol.text_validation import is_queue_name
+from shadowq.protocol.versions import NEWEST
+from tests.unit.distribution_manager.memory_manager import MemoryManager, start_memory_manager
+
+
+@pytest.fixture
+async def manager() -> AsyncIterator[MemoryManager]:
+    manager = await start_memory_manager()
+    manager.core.env.version = NEWEST
+    yield manager
+    await manager.coordination.close()
+
+
+@pytest.mark.parametrize("name", ["q", "q.fifo", "topic:" + "t" * 256, "topic:" + "t" * 251 + ".fifo"])
+def test_a_keeper_has_a_valid_name_of_its_sources_kind(name: str) -> None:
+    source = QueueMetadata("0123456789abcdef", name)
+    keeper = keeper_name(source)
+    assert (is_queue_name(keeper), is_keeper(keeper), keeper.endswith(".fifo")) == (True, True, source.fifo)
+    assert source_id(keeper) == source.queue_id
+    assert not is_keeper("shadowq-undelivered-mail")
+
+
+def test_a_keeper_is_placed_and_encrypted_like_its_source() -> None:
+    source = QueueMetadata("0" * 16, "q", {"AllowedRegions": "a b", "KmsMasterKeyId": "k"}, shadow_factor=1)
+    wanted = {"AllowedRegions": "a b", "SqsManagedSseEnabled": "true", "ShadowFactor": "1"}
+    assert wanted.items() <= keeper_attributes(source).items()
+
+
+@pytest.mark.parametrize("enforced", [True, False])
+async def test_no_client_creates_reads_or_changes_a_keeper(manager: MemoryManager, enforced: bool) -> None:
+    queues = manager.queues
+    source = await queues.create_queue("q", {}, {})
+    with pytest.raises(InvalidQueueNameError):
+        await queues.create_queue(keeper_name(source), {}, {})
+    await create_keeper(queues, source)
+    queues.access.enforced = enforced
+    admin = Principal("1", "1", "admin", queues.access.account, [Grant(("*",), ("*",))])
+    for action in ACTIONS - {"DeleteQueue", "GetQueueAttributes", "GetQueueUrl"}:
+        with pytest.raises(AccessDeniedError):
+            await queues.open_queue(keeper_name(source), action, admin, {})
+
+
+async def test_a_keeper_follows_its_source_and_outlasts_it_until_it_is_empty(manager: MemoryManager) -> None:
+    queues = manager.queues
+    source = await queues.create_queue("q", {}, {})
+    await create_keeper(queues, source)
+    await queues.change_queue(source, INTERNAL, {"HistorySeconds": "0"})
+    await sweep_keepers(queues)
+    keeper = manager.find(keeper_name(source))
+    assert keeper.attributes["HistorySeconds"] == "0"
+    await queues.send(keeper, [Content("kept")], INTERNAL)
+    await queues.delete_queue(source, INTERNAL)
+    await sweep_keepers(queues)
+    assert list(queues.queue_names()) == [keeper.name]
+    await queues.execute(keeper, keeper.home, Purge(), INTERNAL)
+    await sweep_keepers(queues)
+    assert list(queues.queue_names()) == []
