@@ -21,6 +21,7 @@ from shadowq.client.admin import ClusterError
 from shadowq_tools.backup.restore_plan import SHARDS_APART_MS_MAX
 from shadowq_tools.cli import main
 from shadowq_tools.cli.arguments import ATTENTION
+from shadowq_tools.cli.recovery.sealed_lines import SealedLines
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
 from tests.backups import Place, shadowq
@@ -290,9 +291,10 @@ def test_a_topic_outlives_a_restored_etcd_and_then_its_quorum(
 
         cluster.kill("node-far", "manager-far")
         main(["recover", f"--salvage={cluster.data_dir}/node-far", f"--encryption-key-file={tmp_path}/key"])
-        lines = [
-            one for one in map(json.loads, capsys.readouterr().out.splitlines()) if one["on_its_way_to"] == "stuck"
-        ]
+        printed = capsys.readouterr().out
+        assert "Notification" not in printed
+        opened = map(SealedLines(tmp_path / "key").opened, printed.splitlines())
+        lines = [one for one in opened if one["on_its_way_to"] == "stuck"]
         assert [json.loads(one["body"])["Message"] for one in lines] == [*"abc"]
         cluster.restart("node-lonely")
         until(lambda: [node["state"] for node in cluster.admin.call(routes.STATUS())["nodes"]].count("up") == 2)

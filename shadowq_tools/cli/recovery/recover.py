@@ -58,7 +58,8 @@ def add_commands(commands: Any) -> None:
     act.add_argument("--salvage", nargs="+", type=Path, metavar="DIR", help=text)
     text = "send the messages that --export or --salvage has printed"
     act.add_argument("--import", dest="imported", nargs="+", type=Path, metavar="FILE", help=text)
-    command.add_argument("--encryption-key-file", type=Path, metavar="FILE", help="for --salvage: the stores' keys")
+    text = "the stores' keys: --salvage encrypts what it prints with the first, and --import decrypts that"
+    command.add_argument("--encryption-key-file", type=Path, metavar="FILE", help=text)
     add_manager_options(command)
 
 
@@ -68,7 +69,7 @@ def run_recover(options: argparse.Namespace) -> int:
 
         return salvage(options.salvage, options.encryption_key_file)
     if options.imported:
-        sent, unsent = import_files(admin_client(options), options.imported)
+        sent, unsent = import_files(admin_client(options), options.imported, options.encryption_key_file)
         print_result(options, {"sent": sent, "not_sent": unsent}, f"messages sent: {sent:,}; not sent: {unsent:,}")
         return ATTENTION if unsent else 0
     return _recover(options) if options.export is None else _export(options)

@@ -17,12 +17,14 @@ from typing import Annotated, Final
 
 import msgspec
 
+from distribution_manager.access.secret_encryption import SecretCipherError
 from shadowq.admin.messages import AttributeValue, NewMessage
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.protocol.errors import ConfigError
 from shadowq.protocol.limits import DELAY_MS_MAX
 from shadowq.protocol.topics import is_topic
 from shadowq.text.terminal import notify
+from shadowq_tools.cli.recovery.sealed_lines import SealedLines
 
 SENDERS: Final = 16
 AFTER: Final = "shadowq.after"
@@ -63,14 +65,15 @@ class Line(msgspec.Struct):
         return self.target, self.group if self.target.endswith(".fifo") else self.id
 
 
-def import_files(admin: AdminClient, paths: list[Path]) -> tuple[int, int]:
+def import_files(admin: AdminClient, paths: list[Path], key_file: Path | None = None) -> tuple[int, int]:
     """Returns how many were sent, and how many were not. Bodies wait in a temporary file. Raises ConfigError."""
     shares: list[list[_Place]] = [[] for _ in range(SENDERS)]
-    ended = Event()
+    ended, lines = Event(), SealedLines(key_file)
     with TemporaryFile() as spool, ThreadPoolExecutor(SENDERS) as pool:
         spooled, with_dependents = dict[tuple[str, str], tuple[int, _Place]](), set()
-        for line in (line for path in paths for line in read_lines(path)):
-            place = bool(line.on_its_way_to), line.number, spool.tell(), spool.write(msgspec.json.encode(line))
+        for line in (line for path in paths for line in read_lines(path, key_file)):
+            data = msgspec.json.encode(lines.sealed(msgspec.to_builtins(line)))
+            place = bool(line.on_its_way_to), line.number, spool.tell(), spool.write(data)
             name, copy = (line.target, line.id), (hash(line.chain), place)
             spooled[name] = min(spooled.get(name, copy), copy)
             if line.dependencies:
@@ -82,7 +85,7 @@ def import_files(admin: AdminClient, paths: list[Path]) -> tuple[int, int]:
 
         def send_share(share: list[_Place]) -> int:
             found = (os.pread(spool.fileno(), size, at) for *_, at, size in sorted(share) if not ended.is_set())
-            return _send(admin, (msgspec.json.decode(data, type=Line) for data in found))
+            return _send(admin, (msgspec.convert(lines.opened(data), Line) for data in found))
 
         try:
             sent = sum(pool.map(send_share, shares))
@@ -91,15 +94,20 @@ def import_files(admin: AdminClient, paths: list[Path]) -> tuple[int, int]:
     return sent, sum(map(len, shares)) - sent
 
 
-def read_lines(path: Path) -> Iterator[Line]:
+def read_lines(path: Path, key_file: Path | None = None) -> Iterator[Line]:
     """Raises ConfigError."""
-    number = 0
+    number, lines = 0, SealedLines(key_file)
     try:
         with path.open(encoding="utf-8-sig") as texts:
             for text in texts:
                 number += 1
                 if stripped := text.strip():
-                    yield msgspec.json.decode(stripped, type=Line)
+                    yield msgspec.convert(lines.opened(stripped), Line)
+    except SecretCipherError as error:
+        raise ConfigError(
+            f"import: line {number} of {path} cannot be decrypted: give the --encryption-key-file of the salvage; "
+            "nothing was sent"
+        ) from error
     except OSError as error:
         raise ConfigError(f"import: {path} cannot be read: {error.strerror}") from error
     except UnicodeError as error:

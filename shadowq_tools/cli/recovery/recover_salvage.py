@@ -15,11 +15,13 @@ from shadowq.net.watched_files import WatchedFiles
 from shadowq.protocol.damage import is_lost
 from shadowq.text.terminal import notify, say
 from shadowq_tools.cli.arguments import ATTENTION
+from shadowq_tools.cli.recovery.sealed_lines import SealedLines
 
 
 def salvage(directories: list[Path], key_file: Path | None) -> int:
     """Returns the exit status. Raises ConfigError."""
     count = problems = 0
+    lines = SealedLines(key_file)
 
     def report(problem: str) -> None:
         nonlocal problems
@@ -39,7 +41,7 @@ def salvage(directories: list[Path], key_file: Path | None) -> int:
             if is_lost(found.message.content):
                 report(f"message {row['id']} of queue {queue} is damaged in all these stores")
             else:
-                say(json.dumps({"queue": queue, **row, "shard": number_of(shard)}), flush=False)
+                say(json.dumps(lines.sealed({"queue": queue, **row, "shard": number_of(shard)})), flush=False)
                 count += 1
     notify(f"messages exported: {count:,}")
     return 1 if not stores else ATTENTION if problems else 0
