@@ -292,6 +292,7 @@ class NodeServer:
             cluster=settings.cluster,
             incarnation=self.core.store.identity.incarnation,
             process_id=self._process_id,
+            encrypts=self._encrypted is not None,
             standing=self.core.store.identity.standing,
             has_logs=self.core.has_logs,
         )

@@ -150,6 +150,11 @@ class Environment:
     def send_deferred(self, node: str) -> None:
         self.work.to_nodes.take_deferred(node)
 
+    def encrypts(self, node: str) -> bool | None:
+        """Return what the node has said last: to this manager, or else to any. None: its release does not say."""
+        record = self.directory.nodes.get(node)
+        return self.links.encrypts.get(node, None if record is None else record.encrypts)
+
     def address(self, node: str) -> str | None:
         record = self.directory.nodes.get(node)
         return None if record is None else record.address

@@ -23,6 +23,7 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
     process_id: int = msgspec.field(name="life")
     standing: Standing = FIRST_STANDING
     has_logs: bool = False
+    encrypts: bool | None = None
 
 
 class Announcement(msgspec.Struct, frozen=True, kw_only=True):

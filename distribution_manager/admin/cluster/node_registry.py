@@ -125,7 +125,9 @@ class Nodes:
             )
         await self._check_place(wanted, address, known)
         fresh = NodeRecord(node=wanted.node, region=wanted.region, address="", incarnation="")
-        record = msgspec.structs.replace(known or fresh, address=address, incarnation=wanted.incarnation)
+        record = msgspec.structs.replace(
+            known or fresh, address=address, incarnation=wanted.incarnation, encrypts=wanted.encrypts
+        )
         if not await self._write(record, found):
             raise CoordinationUnavailable(f"node {wanted.node} is being registered by another manager too")
         log.info("node %s of region %s has joined at %s", wanted.node, wanted.region, address)
@@ -246,7 +248,13 @@ class Nodes:
         """
         while (link := self._core.env.links.nodes.get(node)) is not None:
             welcome = link.welcome
-            record = NodeRecord(node=node, region=welcome.region, address=address, incarnation=welcome.incarnation)
+            record = NodeRecord(
+                node=node,
+                region=welcome.region,
+                address=address,
+                incarnation=welcome.incarnation,
+                encrypts=welcome.encrypts,
+            )
             if self._directory.nodes.get(node) == record:
                 return
             try:
@@ -335,8 +343,9 @@ class Nodes:
 
 def _as_announced(known: NodeRecord | None, announcement: Announcement) -> bool:
     wanted = announcement.identity
-    return known is not None and (known.region, known.address, known.incarnation) == (
+    return known is not None and (known.region, known.address, known.incarnation, known.encrypts) == (
         wanted.region,
         announcement.address,
         wanted.incarnation,
+        wanted.encrypts,
     )

@@ -254,6 +254,8 @@ class NodeRecord(StoredRecord, frozen=True):
     region: str
     address: str
     incarnation: str
+    encrypts: bool | None = None
+    """Whether it had a key when it last registered. None: its release did not say."""
 
 
 class LinkStats(StoredRecord, frozen=True, gc=False):

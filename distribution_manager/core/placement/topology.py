@@ -70,11 +70,11 @@ class Topology:
 
     def keeps_encrypted(self, queue: QueueMetadata) -> bool:
         """Return whether the queue asks for encryption, some nodes encrypt, and no keyless node holds its replicas."""
-        directory, said = self._env.directory, self._env.links.encrypts
-        if not asked_encryption(queue.attributes) or not any(map(said.get, directory.nodes)):
+        directory, said = self._env.directory, self._env.encrypts
+        if not asked_encryption(queue.attributes) or not any(map(said, directory.nodes)):
             return False
         records = filter(None, map(directory.shards.get, queue.shard_keys))
-        return not any(said.get(node) is False for record, _ in records for node in record.followers)
+        return not any(said(node) is False for record, _ in records for node in record.followers)
 
     def refresh(self) -> None:
         """Latencies are computed once and stay the same until this is called. To be called at every tick."""
@@ -130,12 +130,11 @@ def forbidden(env: Environment, queue: QueueMetadata, nodes: Iterable[str]) -> l
 
 
 def _is_keyless(env: Environment, node: str) -> bool:
-    """A node that has not said whether it encrypts counts as being like the others.
+    """A node whose release does not say whether it encrypts counts as being like the others.
 
     Where no node encrypts, no queue reports encryption. A queue that once asked for it must still be repaired there.
     """
-    said = env.links.encrypts
-    return said.get(node) is False and any(map(said.get, env.directory.nodes))
+    return env.encrypts(node) is False and any(map(env.encrypts, env.directory.nodes))
 
 
 def _links_of(
