@@ -422,8 +422,8 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
             has_certificate=bool(self.link_tls_cert),
             has_secret=bool(self.secret_file),
         )
-        if not self.require_auth and (self.keys_file or self.key_encryption_file or self.signing_regions):
-            raise ConfigError("require-auth: is required with keys-file, key-encryption-file and signing-regions")
+        if not self.require_auth and (self.keys_file or self.signing_regions):
+            raise ConfigError("require-auth: is required with keys-file and signing-regions")
         if not (self.secret_file or self.link_tls_cert or self.allow_anonymous or self.link_listen.is_loopback):
             raise ConfigError(
                 f"link-listen: {self.link_listen} is not loopback, and would be open to unauthenticated clients: "

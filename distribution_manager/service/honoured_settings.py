@@ -19,6 +19,7 @@ from distribution_manager.core.queue_config.queue_attributes import (
     redrive_policy,
     region_names,
 )
+from distribution_manager.core.queue_config.schedule_attributes import SCHEDULE_PREFIX
 from distribution_manager.service.errors import InvalidAttributeError
 from distribution_manager.service.queue_lookup import QueueFinder
 from shadowq.protocol import versions
@@ -33,19 +34,30 @@ class HonouredSettings(QueueFinder):
     def why_unencrypted(self, attributes: Mapping[str, str | None]) -> str:
         """Returns why the messages of a queue with these attributes are stored in plaintext, or "".
 
-        A node that has not told this manager counts as being like the others, so that an outage changes nothing.
+        A node of release 0.5, which does not say, counts as being like the others.
         """
-        said = {node: self.driver.core.env.links.encrypts.get(node) for node in self._directory.nodes}
+        if reason := self._why_plain_schedules(attributes):
+            return reason
+        said = {node: self.driver.core.env.encrypts(node) for node in self._directory.nodes}
         if keyless := [node for node, encrypts in said.items() if encrypts is False]:
             return f"node {min(keyless)} has no key: give every node an --encryption-key-file"
         if not any(said.values()):
             return "no node is known to encrypt: give the nodes an --encryption-key-file"
         return ""
 
+    def _why_plain_schedules(self, attributes: Mapping[str, str | None]) -> str:
+        """A schedule has a message, and is stored in etcd."""
+        if any(text and name.startswith(SCHEDULE_PREFIX) for name, text in attributes.items()):
+            for name, manager in sorted(self._directory.managers.items()):
+                if not manager.keys:
+                    return f"manager {name} has no key for schedules: give every manager a --key-encryption-file"
+        return ""
+
     def reported_attributes(self, queue: QueueMetadata) -> dict[str, str]:
         """Return the ``effective`` attributes, but without claiming any encryption that is not done."""
         found = effective(queue)
-        if self.why_unencrypted(queue.attributes) and not self.driver.core.topology.keeps_encrypted(queue):
+        is_kept = self.driver.core.topology.keeps_encrypted(queue) and not self._why_plain_schedules(queue.attributes)
+        if self.why_unencrypted(queue.attributes) and not is_kept:
             found = {name: found[name] for name in found if name != "KmsMasterKeyId"} | {
                 "SqsManagedSseEnabled": "false"
             }
@@ -53,7 +65,7 @@ class HonouredSettings(QueueFinder):
 
     def check_honoured(self, attributes: Mapping[str, str | None]) -> None:
         """Raises InvalidAttributeError if a call sets attributes that would not do what they say in this cluster."""
-        said = self.driver.core.env.links.encrypts.values()
+        said = map(self.driver.core.env.encrypts, self._directory.nodes)
         may_know = self.supports(versions.REPORTED_ENCRYPTION) or any(one is not None for one in said)
         if (name := asked_encryption(attributes)) and may_know and (reason := self.why_unencrypted(attributes)):
             raise InvalidAttributeError(
@@ -73,8 +85,14 @@ class HonouredSettings(QueueFinder):
     async def check_honoured_change(self, queue: QueueMetadata, changes: Mapping[str, str | None]) -> None:
         """Run ``check_honoured``, and refuse regions to which the queue's own dead-letter queue is not confined."""
         self.check_honoured(changes)
+        after = {**queue.attributes, **changes}
+        name = asked_encryption(after)
+        if name and (reason := self._why_plain_schedules(after if name in changes else changes)):
+            raise InvalidAttributeError(
+                name, f"Messages would not be encrypted, since {reason}. Or remove the attribute."
+            )
         allowed, name = changes.get(ALLOWED_REGIONS), dead_letter_queue_name(queue.name)
-        redrive = redrive_policy({**queue.attributes, **changes}.get("RedrivePolicy") or "")
+        redrive = redrive_policy(after.get("RedrivePolicy") or "")
         if not allowed or allowed == queue.attributes.get(ALLOWED_REGIONS) or not redrive or redrive[0] != name:
             return
         if (found := await self.read_queue(name)) is not None:

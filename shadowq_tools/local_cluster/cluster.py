@@ -55,6 +55,7 @@ from shadowq_tools.local_cluster.processes import (
 )
 from shadowq_tools.local_cluster.requests import REQUESTS_FOLDER, ControlRequest, pending_requests
 from shadowq_tools.local_cluster.state import (
+    ETCD_KEY_FILE,
     NODE_KEY_FILE,
     RELAY,
     STATE_FILE,
@@ -100,7 +101,7 @@ class LocalCluster:
         ``regions``, ``port``, ``distances`` and ``etcd_members`` are by default those of the stored cluster, or of
         plan.py for a new one.
         ``detached``: the members outlive this process. ``streams``: managers serve gRPC, WebSocket and the console.
-        ``encrypts``: a new cluster's nodes get a key. A stored one gets none, or its former release could not open it.
+        ``encrypts``: a new cluster gets keys. A stored one gets none, or its former release could not open it.
         """
         self.data_dir = data_dir.absolute()
         self._regions = None if regions is None else list(regions)
@@ -465,6 +466,7 @@ class LocalCluster:
             make_secret(self.data_dir)
             if self._encrypts and not (self.data_dir / STATE_FILE).exists():
                 make_secret(self.data_dir, NODE_KEY_FILE)
+                make_secret(self.data_dir, ETCD_KEY_FILE)
         except OSError as error:
             raise ClusterError(f"{self.data_dir} cannot be used ({error.strerror}): use another --data") from error
 

@@ -10,7 +10,7 @@ from typing import Final
 from shadowq_tools.local_cluster.embedded_etcd import ELECTION_MS, etcd_command
 from shadowq_tools.local_cluster.plan import STREAM_PORTS
 from shadowq_tools.local_cluster.ports import LOOPBACK
-from shadowq_tools.local_cluster.state import NODE_KEY_FILE, SECRET_FILE, ClusterState, Member
+from shadowq_tools.local_cluster.state import ETCD_KEY_FILE, NODE_KEY_FILE, SECRET_FILE, ClusterState, Member
 
 DISTANT_ELECTION_MS: Final = 2000
 """For an etcd of several members, as in docs/production.md. Heartbeats take a tenth of it."""
@@ -81,6 +81,8 @@ class Commands:
             "secret-file": str(data_dir / SECRET_FILE),
         }
         options |= {f"{kind}-listen": f"{LOOPBACK}:{port}" for kind in STREAM_PORTS if (port := member.ports.get(kind))}
+        if (data_dir / ETCD_KEY_FILE).exists():
+            options["key-encryption-file"] = str(data_dir / ETCD_KEY_FILE)
         if state.distances is not None:
             options["advertise-link"] = _addresses(state, [member], "link")
         if "console" in member.ports:

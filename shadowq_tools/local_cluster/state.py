@@ -27,6 +27,7 @@ STATE_FILE: Final = "cluster.json"
 LOCK_FILE: Final = "cluster.lock"
 SECRET_FILE: Final = "secret"
 NODE_KEY_FILE: Final = "node-key"
+ETCD_KEY_FILE: Final = "etcd-key"
 SECRET_BYTES: Final = 32
 
 RELAY: Final = "relay"

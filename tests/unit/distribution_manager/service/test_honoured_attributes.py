@@ -6,8 +6,10 @@ import json
 from collections.abc import AsyncIterator
 
 import pytest
+from msgspec.structs import replace
 
 from distribution_manager.access.principals import INTERNAL
+from distribution_manager.core.etcd.records import ManagerRecord
 from distribution_manager.service.errors import InvalidAttributeError
 from distribution_manager.service.tags import reported_tags
 from shadowq.protocol.versions import NEWEST
@@ -63,6 +65,35 @@ async def test_no_call_fails_while_only_nodes_of_the_last_release_run(manager: M
 async def test_a_node_that_is_away_does_not_end_encryption(manager: MemoryManager) -> None:
     del manager.core.env.links.encrypts["d"]
     assert not manager.queues.why_unencrypted({})
+
+
+async def test_a_keyless_node_is_known_by_its_record_while_it_is_away(manager: MemoryManager) -> None:
+    del manager.core.env.links.encrypts["d"]
+    nodes = manager.core.directory.nodes
+    nodes["d"] = replace(nodes["d"], encrypts=False)
+    with pytest.raises(InvalidAttributeError, match="node d has no key"):
+        await manager.queues.create_queue("q", ENCRYPTED[0], {})
+    assert [one.node for one in manager.core.topology.sites() if one.keyless] == ["d"]
+
+
+@pytest.mark.parametrize("asked", ENCRYPTED)
+async def test_schedules_need_the_managers_key_to_count_as_encrypted(manager: MemoryManager, asked: dict) -> None:
+    queues, schedule = manager.queues, {"Schedule.s": '{"cron": "@yearly", "body": "secret"}'}
+    managers = manager.core.directory.managers
+    managers["m"] = ManagerRecord(manager="m", process_id=1, region="a", address="", endpoint="")
+    encrypted, scheduled = await queues.create_queue("e", asked, {}), await queues.create_queue("s", schedule, {})
+    assert queues.reported_attributes(scheduled)["SqsManagedSseEnabled"] == "false"
+    calls = [
+        lambda: queues.create_queue("both", asked | schedule, {}),
+        lambda: queues.change_queue(encrypted, INTERNAL, schedule),
+        lambda: queues.change_queue(scheduled, INTERNAL, asked),
+    ]
+    for call in calls:
+        with pytest.raises(InvalidAttributeError, match="--key-encryption-file"):
+            await call()
+    managers.update({name: replace(one, keys=("k",)) for name, one in managers.items()})
+    for call in calls:
+        assert asked.items() <= queues.reported_attributes(await call()).items()
 
 
 @pytest.mark.parametrize("by_tag", [False, True])

@@ -17,3 +17,4 @@ def test_only_a_new_cluster_gets_a_key(tmp_path: Path, is_new: bool) -> None:
         save_state(tmp_path, state)
     LocalCluster(tmp_path, encrypts=True)._make_directories()
     assert ("--encryption-key-file" in Commands().node(state, state.members["node-a"], tmp_path)) == is_new
+    assert ("--key-encryption-file" in Commands().manager(state, state.members["manager-a"], tmp_path)) == is_new
