@@ -15,8 +15,10 @@ from msgspec.structs import replace
 
 from distribution_manager.access.principals import INTERNAL
 from distribution_manager.core.etcd.records import QueueMetadata
+from distribution_manager.core.placement.queue_preferences import preferences_of
 from distribution_manager.core.queue_config import keeper_queues
 from distribution_manager.core.queue_config.keeper_queues import KEEPER_PREFIX, is_keeper, keeper_name
+from distribution_manager.core.queue_config.queue_attributes import SHADOW_FACTOR
 from distribution_manager.service.queue_service import QueueService
 from distribution_manager.service.retry_headers import NO_INVOCATION
 from shadowq.protocol.errors import RejectedError
@@ -42,8 +44,11 @@ async def run_keepers(queues: QueueService) -> None:
 
 
 async def create_keeper(queues: QueueService, source: QueueMetadata) -> None:
-    name = keeper_name(source)
-    await queues.create_checked(name, keeper_queues.keeper_attributes(source), {}, None, NO_INVOCATION)
+    """The cluster may have fewer regions than its source wants. A sweep then raises its ShadowFactor."""
+    name, regions = keeper_name(source), preferences_of(source).allowed_regions
+    factor = min(source.shadow_factor, queues.driver.first_shadow_factor(regions))
+    attributes = keeper_queues.keeper_attributes(source) | {SHADOW_FACTOR: str(factor)}
+    await queues.create_checked(name, attributes, {}, None, NO_INVOCATION)
     log.warning("queue %s keeps the undeliverable messages of %s", name, source.name)
 
 

@@ -48,7 +48,7 @@ def test_copies_wait_for_a_queue_that_a_recovery_leaves_out(tmp_path: Path, rest
         until(lambda: is_planned(cluster, 2 if restarted else 3))
         shadowq("recover", "--yes", *data)
 
-        # Once the copy for a queue that never existed is dropped, the manager has judged what is missing.
+        # Once the copy for a queue that never existed is a dead letter, the manager has judged what is missing.
         clients.sns.subscribe(TopicArn=f"{TOPIC_ARN}news", Protocol="sqs", Endpoint=f"{QUEUE_ARN}never")
         clients.publish("news", "d")
         until(lambda: clients.waiting("news").keys() <= {"away"})

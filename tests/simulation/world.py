@@ -262,7 +262,6 @@ class World(Chance):
             while manager.alive and manager.core.env.wanted_keepers:
                 name, source = manager.core.env.wanted_keepers.popitem()
                 queue = {"name": name, "factor": source.shadow_factor, "attributes": keeper_attributes(source)}
-                del queue["attributes"]["ShadowFactor"]
                 self._keeper_maker.create(queue, lambda: None)
 
     @cached_property

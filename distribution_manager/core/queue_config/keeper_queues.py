@@ -12,7 +12,7 @@ import re
 
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.queue_config.history_attributes import HISTORY
-from distribution_manager.core.queue_config.queue_attributes import ALLOWED_REGIONS, SHADOW_FACTOR, asked_encryption
+from distribution_manager.core.queue_config.queue_attributes import ALLOWED_REGIONS, asked_encryption
 from shadowq.protocol.dead_letter_queues import ENCRYPTED
 from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX, RETENTION_SECONDS_MAX
 from shadowq.protocol.topics import TOPIC_PREFIX
@@ -48,6 +48,5 @@ def keeper_attributes(source: QueueMetadata) -> dict[str, str]:
         "FifoQueue": "true" if source.fifo else "",
         "MessageRetentionPeriod": str(RETENTION_SECONDS_MAX),
         "Policy": json.dumps({"Version": "2012-10-17", "Statement": [_DENY]}),
-        SHADOW_FACTOR: str(source.shadow_factor),
     }
     return {name: text for name, text in attributes.items() if text}

@@ -37,8 +37,8 @@ def test_a_keeper_has_a_valid_name_of_its_sources_kind(name: str) -> None:
 
 
 def test_a_keeper_is_placed_and_encrypted_like_its_source() -> None:
-    source = QueueMetadata("0" * 16, "q", {"AllowedRegions": "a b", "KmsMasterKeyId": "k"}, shadow_factor=1)
-    wanted = {"AllowedRegions": "a b", "SqsManagedSseEnabled": "true", "ShadowFactor": "1"}
+    source = QueueMetadata("0" * 16, "q", {"AllowedRegions": "a b", "KmsMasterKeyId": "k"})
+    wanted = {"AllowedRegions": "a b", "SqsManagedSseEnabled": "true"}
     assert wanted.items() <= keeper_attributes(source).items()
 
 
@@ -58,12 +58,12 @@ async def test_no_client_creates_reads_or_changes_a_keeper(manager: MemoryManage
 
 async def test_a_keeper_follows_its_source_and_outlasts_it_until_it_is_empty(manager: MemoryManager) -> None:
     queues = manager.queues
-    source = await queues.create_queue("q", {}, {})
+    source = await queues.create_queue("q", {"ShadowFactor": "3"}, {})
     await create_keeper(queues, source)
     await queues.change_queue(source, INTERNAL, {"HistorySeconds": "0"})
     await sweep_keepers(queues)
     keeper = manager.find(keeper_name(source))
-    assert keeper.attributes["HistorySeconds"] == "0"
+    assert (keeper.attributes["HistorySeconds"], keeper.shadow_factor) == ("0", 3)
     await queues.send(keeper, [Content("kept")], INTERNAL)
     await queues.delete_queue(source, INTERNAL)
     await sweep_keepers(queues)
