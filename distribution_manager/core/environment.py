@@ -78,6 +78,8 @@ class Environment:
         self.all_owners = AllOwners()
         self.sealed: set[ShardKey] = set()
         """The owned shards whose queues are being deleted."""
+        self.wanted_keepers: dict[str, QueueMetadata] = {}
+        """By name, the keepers that outboxes wait for, each with its source. service/keepers.py takes them out."""
         self.transactions_under_way = 0
         self.timers = Timers()
         self.commit_notices = CommitNotices(self.timers, lambda: self.now.monotonic_ms)
@@ -147,6 +149,11 @@ class Environment:
 
     def send_deferred(self, node: str) -> None:
         self.work.to_nodes.take_deferred(node)
+
+    def encrypts(self, node: str) -> bool | None:
+        """Return what the node has said last: to this manager, or else to any. None: its release does not say."""
+        record = self.directory.nodes.get(node)
+        return self.links.encrypts.get(node, None if record is None else record.encrypts)
 
     def address(self, node: str) -> str | None:
         record = self.directory.nodes.get(node)

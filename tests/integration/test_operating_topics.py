@@ -21,10 +21,11 @@ from shadowq.client.admin import ClusterError
 from shadowq_tools.backup.restore_plan import SHARDS_APART_MS_MAX
 from shadowq_tools.cli import main
 from shadowq_tools.cli.arguments import ATTENTION
+from shadowq_tools.cli.recovery.sealed_lines import SealedLines
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
 from tests.backups import Place, shadowq
-from tests.topic_clients import TOPIC_ARN, Clients
+from tests.topic_clients import QUEUE_ARN, TOPIC_ARN, Clients
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
@@ -164,6 +165,34 @@ def test_a_topic_is_deleted_under_load_and_loses_no_publish(cluster: LocalCluste
         assert int(found["ApproximateNumberOfMessages"]) == len(acknowledged)
 
 
+@pytest.mark.parametrize(("stem", "ending"), [("kept", ""), ("ordered", ".fifo")])
+def test_a_copy_for_a_deleted_queue_is_kept_and_redriven(
+    cluster: LocalCluster, clients: Clients, stem: str, ending: str
+) -> None:
+    name, sqs, sns = stem + ending, clients.sqs, clients.sns
+    sns.create_topic(Name=name, Attributes={"FifoTopic": "true"} if ending else {})
+    create = partial(sqs.create_queue, QueueName=name, Attributes={"FifoQueue": "true"} if ending else {})
+    url = create()["QueueUrl"]
+    subscription = sns.subscribe(TopicArn=TOPIC_ARN + name, Protocol="sqs", Endpoint=QUEUE_ARN + name)
+    sqs.delete_queue(QueueUrl=url)
+    clients.publish(name, "a", **({"MessageGroupId": "g", "MessageDeduplicationId": "a"} if ending else {}))
+    until(lambda: not clients.waiting(name))
+    names = [one["name"] for one in cluster.admin.call(routes.QUEUES({}))["queues"]]
+    (keeper,) = (one for one in names if one.startswith(f"shadowq-undelivered-{stem}-"))
+    assert "QueueUrls" not in sqs.list_queues(QueueNamePrefix="shadowq-")
+    with pytest.raises(sqs.exceptions.ClientError, match="AccessDenied"):
+        sqs.receive_message(QueueUrl=clients.url(keeper))
+    with pytest.raises(sqs.exceptions.ClientError, match="undeliverable"):
+        sqs.create_queue(QueueName=keeper, Attributes={"FifoQueue": "true"} if ending else {})
+    assert "its queue does not exist" in json.dumps(run(cluster, f"messages causes {keeper}"))
+    create()
+    run(cluster, f"messages redrive {keeper} --source {name}")
+    assert until(lambda: clients.bodies(name)) == ["a"]
+    sns.unsubscribe(SubscriptionArn=subscription["SubscriptionArn"])
+    sns.delete_topic(TopicArn=TOPIC_ARN + name)
+    until(lambda: keeper not in [one["name"] for one in cluster.admin.call(routes.QUEUES({}))["queues"]])
+
+
 def test_a_policy_that_denies_everybody_is_removed(cluster: LocalCluster, clients: Clients) -> None:
     policy = json.dumps({"Statement": [{"Effect": "Deny", "Principal": "*", "Action": "*", "Resource": "*"}]})
     clients.sns.create_topic(Name="locked.fifo", Attributes={"FifoTopic": "true", "Policy": policy})
@@ -274,9 +303,10 @@ def test_a_topic_outlives_a_restored_etcd_and_then_its_quorum(
 
         cluster.kill("node-far", "manager-far")
         main(["recover", f"--salvage={cluster.data_dir}/node-far", f"--encryption-key-file={tmp_path}/key"])
-        lines = [
-            one for one in map(json.loads, capsys.readouterr().out.splitlines()) if one["on_its_way_to"] == "stuck"
-        ]
+        printed = capsys.readouterr().out
+        assert "Notification" not in printed
+        opened = map(SealedLines(tmp_path / "key").opened, printed.splitlines())
+        lines = [one for one in opened if one["on_its_way_to"] == "stuck"]
         assert [json.loads(one["body"])["Message"] for one in lines] == [*"abc"]
         cluster.restart("node-lonely")
         until(lambda: [node["state"] for node in cluster.admin.call(routes.STATUS())["nodes"]].count("up") == 2)
