@@ -81,7 +81,7 @@ class Story:
             for one in recipients
         )
         others = [one for one in subscriptions_of(then.attributes if then else {}) if one.queue not in took]
-        texts += (f"{one.queue} did not get it: {_why_not(one, arrival, bodies=self.bodies)}" for one in others)
+        texts += (f"{one.queue} did not get it: {why_not(one, arrival.content, bodies=self.bodies)}" for one in others)
         if then is None:
             self.gaps.append(f"the history lacks which other subscriptions {topic.name} had")
         elif not (recipients or others):
@@ -241,10 +241,9 @@ def _who(caller: str) -> str:
     return caller or "an unnamed client"
 
 
-def _why_not(one: Subscription, arrival: Arrival, *, bodies: bool) -> str:
+def why_not(one: Subscription, content: commands.Content, *, bodies: bool) -> str:
     if not one.is_live:
         return "its ReplayPolicy held back new messages"
-    content = arrival.content
     for name, rule in msgspec.json.decode(one.filter_policy or "{}").items():
         part = msgspec.json.encode({name: rule}).decode()
         with suppress(RejectedError):

@@ -54,6 +54,7 @@ _PATTERNS = {
 }
 """For each name: its valid values, and the text of the error, which gets the name and the value."""
 _DOCUMENTS = ("DeliveryPolicy", "Policy")
+SETTABLE = (*_PATTERNS, *_DOCUMENTS, ARCHIVE)
 _RETRY_POLICY = "defaultHealthyRetryPolicy"
 _RETRIES: dict[str, object] = {"minDelayTarget": 20, "maxDelayTarget": 20, "numRetries": 3}
 _RETRIES |= {"numMaxDelayRetries": 0, "numNoDelayRetries": 0, "numMinDelayRetries": 0, "backoffFunction": "linear"}
@@ -117,7 +118,7 @@ def shown(topic: QueueMetadata, arn: str) -> dict[str, str]:
         "SubscriptionsPending": "0",
         "SubscriptionsDeleted": "0",
         **({"FifoTopic": "true", DEDUPLICATION: "false"} if topic.fifo else {}),
-        **{name: held[name] for name in (*_PATTERNS, *_DOCUMENTS, ARCHIVE) if name in held},
+        **{name: held[name] for name in SETTABLE if name in held},
     }
 
 

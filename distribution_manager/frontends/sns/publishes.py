@@ -102,9 +102,9 @@ async def _publish(
     topics: Topics, call: Call, topic: QueueMetadata, messages: list[Message], publications: list[Publication]
 ) -> list[SendOutcome]:
     try:
-        _check_for_topic(call, topic, messages)
+        check_for_topic(call.record.operation, topic, messages)
     except SqsError:  # another manager may just have acknowledged a change of the topic's attributes
-        _check_for_topic(call, topic := await topics.service.latest(topic), messages)
+        check_for_topic(call.record.operation, topic := await topics.service.latest(topic), messages)
     for place, (message, (content, subject)) in enumerate(zip(messages, publications, strict=True)):
         if topic.fifo and not content.deduplication_id:  # Copies keep it, though their bodies may differ from Message.
             digest = sha256(message.message.encode()).hexdigest()
@@ -137,10 +137,10 @@ def _check_ids(ids: list[str]) -> None:
             raise error("InvalidBatchEntryId", f"The Id of a batch entry in the batch request {fault}: {one}")
 
 
-def _check_for_topic(call: Call, topic: QueueMetadata, messages: list[Message]) -> None:
+def check_for_topic(operation: str, topic: QueueMetadata, messages: list[Message]) -> None:
     size_bytes = sum(utf8_length(one.message) + attributes_size(one.message_attributes) for one in messages)
     if size_bytes > size_bytes_max(topic.attributes):
-        if call.record.operation == "Publish":
+        if operation == "Publish":
             raise invalid("Message too long")
         raise error("BatchRequestTooLong", "The length of all the messages put together is more than the limit.")
     for message in messages:
@@ -158,6 +158,10 @@ def _check_for_topic(call: Call, topic: QueueMetadata, messages: list[Message]) 
 
 
 def _prepare(call: Call, message: Message, path: str) -> Publication:
+    return prepare(message, path, call.principal.sender_id, call.trace_header or http_trace(call))
+
+
+def prepare(message: Message, path: str = "", sender_id: str = "", trace: str = "") -> Publication:
     """Checks what does not depend on the topic. ``path``: how errors begin the names of the message's members."""
     if message.subject is not None and not is_subject(message.subject):
         raise invalid("Subject")
@@ -168,8 +172,8 @@ def _prepare(call: Call, message: Message, path: str) -> Publication:
     attributes = sorted(_attribute(name, value, path) for name, value in given.items())
     check_characters(body := _body(message))
     ids = message.message_group_id or "", message.message_deduplication_id or ""
-    packed, trace = pack_attributes(attributes) if attributes else b"", call.trace_header or http_trace(call)
-    return Content(body, packed, *ids, call.principal.sender_id, trace), message.subject or ""
+    packed = pack_attributes(attributes) if attributes else b""
+    return Content(body, packed, *ids, sender_id, trace), message.subject or ""
 
 
 def _body(message: Message) -> str:

@@ -31,6 +31,17 @@ _UNSUPPORTED = {
 }
 
 
+def settings_of(subscription: Subscription) -> dict[str, str]:
+    """The attributes that can be set. Those without a value are empty."""
+    return {
+        "RawMessageDelivery": str(subscription.raw).lower(),
+        "FilterPolicy": subscription.filter_policy,
+        "FilterPolicyScope": subscription.filter_policy and (subscription.scope or "MessageAttributes"),
+        "RedrivePolicy": subscription.redrive_policy,
+        "ReplayPolicy": subscription.replay_policy,
+    }
+
+
 class Subscriptions:
     def __init__(self, topics: Topics) -> None:
         self._topics = topics
@@ -48,7 +59,7 @@ class Subscriptions:
             raise invalid("SQS endpoint ARN")
         if queue.endswith(".fifo") and not topic.fifo:  # SNS, too, begins this text twice
             raise invalid(str(invalid("Endpoint Reason: FIFO SQS Queues can not be subscribed to standard SNS topics")))
-        given = self._fields(request.attributes, queue)
+        given = self.fields(request.attributes, queue)
         await self._begin(call, topic, given)
         subscription = await self._service.subscribe(topic, queue, request.endpoint, given, call.asker)
         return Result(subscription_arn=self._summary(topic, subscription, request.topic_arn)["SubscriptionArn"])
@@ -62,19 +73,15 @@ class Subscriptions:
         shown = self._summary(topic, found, (request.subscription_arn or "").rpartition(":")[0]) | {
             "ConfirmationWasAuthenticated": "true",
             "PendingConfirmation": "false",
-            "RawMessageDelivery": str(found.raw).lower(),
             "SubscriptionPrincipal": found.principal or f"arn:aws:iam::{self._topics.account}:user/anonymous",
-            "FilterPolicy": found.filter_policy,
-            "FilterPolicyScope": found.filter_policy and (found.scope or "MessageAttributes"),
-            "RedrivePolicy": found.redrive_policy,
-            "ReplayPolicy": found.replay_policy,
+            **settings_of(found),
             "ReplayStatus": found.replay_status,
         }
         return Result(attributes={name: value for name, value in shown.items() if value})
 
     async def set_attribute(self, call: Call, request: Request) -> None:
         topic, found = await self._find(call, request)
-        given = self._fields({request.attribute_name: request.attribute_value}, found.queue)
+        given = self.fields({request.attribute_name: request.attribute_value}, found.queue)
         await self._begin(call, topic, given)
         await self._service.change_subscription(topic, found.id, given, call.asker)
 
@@ -135,7 +142,7 @@ class Subscriptions:
             raise unsupported(parameter, "queues of another region than the topic's, with --separate-regions")
         return str(arn.split(":")[5])
 
-    def _fields(self, attributes: Mapping[str, str], queue: str) -> dict[str, Any]:
+    def fields(self, attributes: Mapping[str, str], queue: str) -> dict[str, Any]:
         """The fields of Subscription that these attributes set. The topic service checks a filter's content."""
         given: dict[str, Any] = {}
         for name, value in attributes.items():

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from itertools import islice
 
@@ -18,6 +18,8 @@ from distribution_manager.frontends.sqs.errors import SqsError
 from distribution_manager.frontends.sqs.queues import decode_token
 from distribution_manager.service.errors import AttributesDifferError, NoSuchQueueError
 from distribution_manager.service.queue_service import QueueService
+from distribution_manager.service.retry_headers import Invocation
+from distribution_manager.service.task_checks import Asker
 from distribution_manager.service.topic_service import TopicService
 from shadowq.protocol.text_validation import is_topic_name
 from shadowq.protocol.topics import TOPIC_NAME_CHARACTERS_MAX, TOPIC_PREFIX
@@ -30,6 +32,7 @@ ARN_PARTS = 6
 
 class Topics:
     def __init__(self, queues: QueueService, *, regional: bool) -> None:
+        self._queues = queues
         self.service = TopicService(queues)
         self.arn_of = queues.access.topic_arn
         self.account = queues.access.account
@@ -63,23 +66,36 @@ class Topics:
             call.check_permission(name, action="TagResource")
         if request.data_protection_policy:
             raise unsupported("DataProtectionPolicy", "data protection policies")
+        await self.create_named(name, given, tags, call.asker, call.begin_change())
+        return Result(topic_arn=self.arn_of(name))
+
+    def stored(self, name: str, given: Mapping[str, str]) -> dict[str, str]:
+        """What the attributes change in the topic's record. Raises AttributeValueError, SqsError."""
         wanted: dict[str, str] = {}
         for attribute, value in given.items():
             wanted |= attributes.stored(attribute, value, self.arn_of(name))
-        topic = await self.service.create(name, wanted, tags, call.asker, call.begin_change())
+        return wanted
+
+    async def create_named(
+        self, name: str, given: Mapping[str, str], tags: dict[str, str], asker: Asker, invocation: Invocation
+    ) -> None:
+        wanted = self.stored(name, given)
+        topic = await self.service.create(name, wanted, tags, asker, invocation)
         # The queue service has compared the size with a queue's default, which differs from a topic's.
         if SIZE in wanted and SIZE not in topic.attributes:
             raise AttributesDifferError(SIZE)
         if not tags.items() <= topic.tags.items():
             raise invalid("Tags Reason: Topic already exists with different tags")
-        return Result(topic_arn=self.arn_of(name))
 
     async def delete(self, call: Call, request: Request) -> None:
         with suppress(NoSuchQueueError):
             topic = await self.open(call, request.topic_arn)
-            if ARCHIVE in topic.attributes and ARCHIVE in (await call.queues.read_again(topic)).attributes:
-                raise error("InvalidState", "Invalid state: Cannot delete a topic with an ArchivePolicy. Set it to {}.")
+            await self.check_deletable(topic)
             await call.queues.delete_queue(topic, call.principal, call.begin_change())
+
+    async def check_deletable(self, topic: QueueMetadata) -> None:
+        if ARCHIVE in topic.attributes and ARCHIVE in (await self._queues.read_again(topic)).attributes:
+            raise error("InvalidState", "Invalid state: Cannot delete a topic with an ArchivePolicy. Set it to {}.")
 
     async def list_all(self, call: Call, request: Request) -> Result:
         call.check_permission()
