@@ -83,6 +83,7 @@ class InvalidRedriveError(RejectedError):
 
     def __init__(self, name: str, value: str, reason: str) -> None:
         super().__init__(f"Value {excerpt(value)} for parameter {name} is invalid. Reason: {reason}")
+        self.reason = reason
 
 
 class TooManyStatementsError(RejectedError):

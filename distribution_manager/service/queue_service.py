@@ -84,6 +84,8 @@ from shadowq.telemetry.logs import audit_log
 
 DELIVERY_WAIT_S, DELIVERY_LOOKS_MAX = 0.1, 30
 """Before a queue is deleted, its outbox is looked at so many times, with this pause."""
+NO_DEAD_LETTER_QUEUE = "Dead letter target does not exist."
+"""A new queue is refused for this reason only if all else about it is valid."""
 
 
 class QueueService(SendCalls):
@@ -150,12 +152,12 @@ class QueueService(SendCalls):
             wanted = as_created_by(asker, wanted, self._directory.queues.values(), self.access)
         check_growth(None, wanted)
         await self._task_checks.attributes(name, {}, wanted_attributes, asker)
-        await self._check_dead_letter_queue(name, wanted_attributes.get("RedrivePolicy", ""))
         best = self.first_placement(wanted)
         attempt = self.driver.random_bits()
         owner, wanted, others = self.driver.plan_queue(wanted, best)
         if reason := conflict(wanted):
             raise InvalidAttributeError("", reason)
+        await self._check_dead_letter_queue(name, wanted_attributes.get("RedrivePolicy", ""))
         try:
             created = await self._etcd.run(
                 lambda: idempotent_changes.once(
@@ -357,7 +359,7 @@ class QueueService(SendCalls):
         if target.endswith(".fifo") != name.endswith(".fifo"):
             reason = "Dead-letter queue must be same type of queue as the source."
         elif (found := await self.find_queue(target)) is None:
-            reason = "Dead letter target does not exist."
+            reason = NO_DEAD_LETTER_QUEUE
         elif not redrive_allows(found.attributes.get("RedriveAllowPolicy", ""), name):
             reason = (
                 "The value for the dead-letter queue's RedriveAllowPolicy attribute prevents you from completing this "
