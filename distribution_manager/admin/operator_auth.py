@@ -81,6 +81,7 @@ class _Granted(msgspec.Struct, omit_defaults=True):
     user: msgspec.Raw = msgspec.Raw()
     account: msgspec.Raw = msgspec.Raw()
     grants: msgspec.Raw = msgspec.Raw()
+    expires_ms: msgspec.Raw = msgspec.Raw()
 
 
 class Operators:

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from distribution_manager.usage.counts import Table
+from distribution_manager.usage.last_use import LastUse
 from distribution_manager.usage.ledger import HOUR_MS, Batch, Ledger
 from distribution_manager.usage.meter import Meter
 from shadowq.now import utc_text
@@ -47,6 +48,7 @@ class Recorder:
     unix_ms: Callable[[], int]
     etcd_bytes: Callable[[], Awaitable[int]]
     etcd_bytes_max: int
+    last_use: LastUse | None = None
 
     def __post_init__(self) -> None:
         self.meter = Meter()
@@ -128,6 +130,9 @@ class Recorder:
 
     async def _add(self, batch: Batch) -> None:
         await self.ledger.add(batch)
+        if self.last_use is not None:
+            used_ms = min(self.unix_ms(), (batch.hour + 1) * HOUR_MS)
+            await self.last_use.note({key for _, key, _ in batch.table}, used_ms)
         self._batches.pop(batch.hour, None)
 
     def _unsaved_hours(self) -> list[int]:

@@ -49,6 +49,8 @@ REPORTED_ENCRYPTION = 6
 """Every node tells its managers whether it encrypts."""
 RECORDED_REVOCATIONS = 6
 """etcd records which access keys and operators were revoked (metadata/revocations.py)."""
+KEY_LIFE_CYCLE = 6
+"""Access keys expire, and are rotated and changed (AccessKeyRecord.expires_ms)."""
 RELAYED_ROWS = 6
 """Queues and topics take the rows of a database's outbox (AcceptRows)."""
 HISTORY = 6

@@ -194,16 +194,19 @@ class Directory:
             self.watched_revision = change.mod_revision
             if change.value is None:
                 if removals[change.mod_revision] == 1:  # whoever wipes a range of etcd revokes nothing
-                    self._note_revocation(change.key)
+                    self._note_revocation(change.key, self.credential(change.key))
                 self._forget(change.key, change.mod_revision)
                 self._removal_revision = change.mod_revision
             else:
+                held = self.credential(change.key)
                 self.learn(KeyValue(change.key, change.value, change.mod_revision))
+                if held and (now := self.credential(change.key)) and now.created_ms > held.created_ms:
+                    self._note_revocation(change.key, held)  # it has lost a right: see key_changes.py
                 if change.key in self.revocations and self.is_revoked_with(change.key, self.revocations[change.key]):
                     del self.revocations[change.key]  # it was put back on purpose
 
-    def _note_revocation(self, key: str) -> None:
-        if (held := self.credential(key)) is not None:
+    def _note_revocation(self, key: str, held: AccessKeyRecord | OperatorRecord | None) -> None:
+        if held is not None:
             self.revocations.pop(key, None)
             self.revocations[key] = held.created_ms
             if len(self.revocations) > REVOCATIONS_KEPT_MAX:
