@@ -80,6 +80,7 @@ from distribution_manager.request_log import RequestLog
 from distribution_manager.service.interrupted_deletions import finish_deletions
 from distribution_manager.service.queue_service import QueueService
 from distribution_manager.service.redrive_runner import run_redrives
+from distribution_manager.usage.last_use import LastUse
 from distribution_manager.usage.ledger import Ledger
 from distribution_manager.usage.recorder import Recorder
 from shadowq.admin.status import EtcdState
@@ -298,6 +299,7 @@ class Manager:
         etcd, core, unix_ms = self.coordination, self._core, self._unix_ms
         ledger = Ledger(etcd.beside("usage"))
         self.usage = Recorder(ledger, self.process_id, unix_ms, etcd.database_bytes, self.config.usage_etcd_bytes_max)
+        self.usage.last_use = self._last_use = LastUse(etcd.beside("usage"), core.directory.access_keys)
         text = "1: usage cannot be saved, and waits in this manager's memory"
         self.metrics.add_gauge("shadowq_usage_unsaved", text, lambda: bool(self.usage.problem))
         self._tasks.start(self.usage.follow_clock())
@@ -351,7 +353,7 @@ class Manager:
             QueueSettingsApi(context),
             QueuesApi(context, activity, consumers),
             DrillsApi(etcd.beside("drills")),
-            AccessKeysApi(self.driver, cipher, self.keys_file),
+            AccessKeysApi(self.driver, cipher, self.keys_file, self.queues.access.enforced, self._last_use),
             BackupApi(patient),
             RecoveryApi(context),
             StorageApi(context),

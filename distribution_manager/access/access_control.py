@@ -148,6 +148,8 @@ class AccessControl:
         """
         if not self.enforced and (queue is None or "Policy" not in queue.attributes or self.ignores_policies):
             return
+        if principal.is_administrator:
+            return
         if action == "SetQueueAttributes" and is_topic(queue_name):
             action = "SetTopicAttributes"
         elif action == "Subscribe":

@@ -3,20 +3,23 @@
 Model: a source of records (this manager's copy of etcd, or a file) has the record of each access key id. An AccessKey
 is made of the record when it is first needed, and again when the record has changed.
 Invariant: a key that is revoked or changed is so from the next request on, and for the answer to an open receive.
+Each manager judges a key's expiry alone, by its own clock.
 """
 
 from __future__ import annotations
 
 import logging
 import re
+import time
 from collections.abc import Callable, Mapping
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
+from itertools import filterfalse
 from pathlib import Path
 
 from msgspec.structs import replace
 
-from distribution_manager.access.bearer_tokens import TokenChecker, UnauthenticatedError
+from distribution_manager.access.bearer_tokens import ExpiredError, TokenChecker, UnauthenticatedError
 from distribution_manager.access.iam_wildcards import matcher
 from distribution_manager.access.policy import ACTIONS, TOPIC_ACTIONS
 from distribution_manager.access.principals import Principal
@@ -34,6 +37,8 @@ SECRET_CHARACTERS_MIN = 16
 RATE_MAX = 10**9
 """A greater limit on requests counts as this one: a record may have a number that no float can hold."""
 BYTE_RATE_MAX = 10**15
+EXPIRES_MS_MAX = 7_258_118_400_000
+"""The year 2200. A later time is probably in the wrong unit."""
 
 _QUEUE_PATTERN = re.compile(r"[\w.*?-]+", re.ASCII)
 _OMITTED = AccessKeyRecord("", "").grants
@@ -61,6 +66,8 @@ def check_record(record: AccessKeyRecord) -> None:
         raise InvalidKeyError("requests per second, connections: must not be negative")
     if record.bytes_per_second < 0:
         raise InvalidKeyError("bytes per second: must not be negative")
+    if not 0 <= record.expires_ms <= EXPIRES_MS_MAX:
+        raise InvalidKeyError("expiry: must be Unix time in milliseconds, before the year 2200")
     for grant in record.grants:
         check_grant(grant)
 
@@ -73,6 +80,17 @@ def check_explicit(grants: tuple[Grant, ...]) -> None:
             "grants: must be given, each with actions, and with queues or topics. "
             'Full access is "grants": [{"actions": ["*"], "queues": ["*"]}]'
         )
+
+
+def check_effective(grants: tuple[Grant, ...]) -> None:
+    """Refuses new grants with a part that allows nothing. Raises InvalidKeyError."""
+    for grant in grants:
+        for pattern in filterfalse(is_queue_pattern, grant.queues):
+            rule = "write names of queues, with * or ?, and no ARNs, URLs or spaces"
+            raise InvalidKeyError(f"grants: {excerpt(pattern)!r}: {rule}")
+        for action in () if grant.queues else grant.actions:
+            if not any(map(matcher(action, ignore_case=True), TOPIC_ACTIONS)):
+                raise InvalidKeyError(f"grants: {excerpt(action)!r} is none of {', '.join(sorted(TOPIC_ACTIONS))}")
 
 
 def is_queue_pattern(text: str) -> bool:
@@ -150,6 +168,7 @@ class KeyRing:
     bytes_per_second: int = 0
     connections_max: int = 0
     now_s: Callable[[], float]
+    unix_s: Callable[[], float] = time.time
 
     def __post_init__(self) -> None:
         self._keys: dict[str, AccessKey] = {}
@@ -157,13 +176,15 @@ class KeyRing:
         """Ids of the keys that cannot be used, and of which the log says so."""
 
     def find(self, access_key_id: str) -> AccessKey | None:
-        """None: there is no such key. Raises UnreadableValueError if there is one that this manager cannot read."""
+        """None: there is no such key. Raises ExpiredError; UnreadableValueError if this manager cannot read it."""
         record = self.find_record(access_key_id)
         known = self._keys.get(access_key_id)
         if record is None:
             if known is not None:
                 del self._keys[access_key_id]
             return None
+        if record.expires_ms and record.expires_ms <= self.unix_s() * 1000:
+            raise ExpiredError("The access key has expired.")
         if known is not None and known.record is record:
             return known
         return self._renew(record, known)

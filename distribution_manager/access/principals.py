@@ -22,7 +22,7 @@ class Principal:
 
     ``access_key_id``: the operation log records it; "" without a key. ``sender_id``: what receivers of a message see
     as its sender. ``look_up``: see ``latest``. ``session`` and ``issued_s``: name and Unix time of a role's session.
-    ``send_quota``: in bytes, if the key has one.
+    ``send_quota``: in bytes, if the key has one. ``is_administrator``: an operator who could remove any policy.
     """
 
     sender_id: str
@@ -34,6 +34,7 @@ class Principal:
     session: str = ""
     issued_s: int = 0
     send_quota: TokenBucket | None = None
+    is_administrator: bool = False
     arn: str = field(init=False)
     _matchers: list[tuple[Matcher, Matcher, Matcher]] = field(init=False)
     _allowed: dict[tuple[str, str], bool] = field(init=False, default_factory=dict)
@@ -62,7 +63,7 @@ class Principal:
     def latest(self) -> Principal:
         """The holder as its key is now, for a request that has waited.
 
-        Raises UnauthenticatedError if the key is revoked or has another secret; UnreadableValueError.
+        Raises UnauthenticatedError if the key is revoked, expired or has another secret; UnreadableValueError.
         """
         return self if self.look_up is None else self.look_up()
 

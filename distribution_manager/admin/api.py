@@ -29,10 +29,12 @@ from distribution_manager.admin.operation_log.trace import TraceApi
 from distribution_manager.admin.operation_log.undo import UndoApi
 from distribution_manager.admin.operator_auth import Operators
 from distribution_manager.admin.outage_deadlines import answer_in_time
+from distribution_manager.admin.queues.changes_api import ChangesApi
 from distribution_manager.admin.queues.kafka_bridge_api import BridgeApi
 from distribution_manager.admin.queues.messages_api import MessagesApi
 from distribution_manager.admin.queues.pause_api import PauseApi
 from distribution_manager.admin.queues.shards_api import ShardsApi
+from distribution_manager.admin.queues.subscriptions_api import SubscriptionsApi
 from distribution_manager.admin.replica_inspector import INSPECT_SHARDS_MAX
 from distribution_manager.admin.route_dispatch import Call, Slowly, add_routes, handles
 from distribution_manager.core.etcd.records import QueueMetadata
@@ -70,7 +72,8 @@ QUEUES_ALIKE_MAX = 1_000
 """The status has so many queues that are well, and as many for each kind of trouble. It looks at all of them."""
 
 _CLUSTER_HANDLERS = (BalanceApi, DrainApi, GeographyApi, PromotionApi, UnlistedApi, UpgradeApi)
-_QUEUE_HANDLERS = (BridgeApi, HistoryApi, LogApi, MessagesApi, PauseApi, ReplayApi, ShardsApi, TraceApi, UndoApi)
+_QUEUE_HANDLERS = (BridgeApi, ChangesApi, MessagesApi, PauseApi, ShardsApi, SubscriptionsApi)
+_HISTORY_HANDLERS = (HistoryApi, LogApi, ReplayApi, TraceApi, UndoApi)
 
 Replicas = dict[str, dict[str, Inspection | None]]
 """By shard, and by node that has answered. None: it holds nothing of the shard."""
@@ -100,7 +103,7 @@ class AdminApi(Handlers):
         app.middlewares.append(self._authorize)
         regions = RegionsApi(self._context, self._processes, self._metrics.verdicts)
         add_routes(app, self, self.operators, self._restored, regions, *more)
-        for kind in (*_CLUSTER_HANDLERS, *_QUEUE_HANDLERS):
+        for kind in (*_CLUSTER_HANDLERS, *_QUEUE_HANDLERS, *_HISTORY_HANDLERS):
             add_routes(app, kind(self._context))
 
     @web.middleware

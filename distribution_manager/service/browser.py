@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import sys
 import time
 from collections import defaultdict
 from collections.abc import Callable
@@ -68,7 +69,10 @@ class Wanted(msgspec.Struct, frozen=True):
 
 
 class Job(msgspec.Struct, frozen=True):
-    """``id``: random, and the same in all steps. ``target``: for copy and move. ``rate``: per second; 0: any."""
+    """``id``: random, and the same in all steps. ``target``: for copy and move. ``rate``: per second; 0: any.
+
+    ``ends``: where the shards ended when the act was confirmed. ``most``: the act ends when this step has done so many.
+    """
 
     id: str
     verb: Verb
@@ -76,6 +80,8 @@ class Job(msgspec.Struct, frozen=True):
     target: QueueMetadata | None = None
     dry_run: bool = False
     rate: int = 0
+    ends: tuple[int, ...] = ()
+    most: int = sys.maxsize
 
 
 class Step(msgspec.Struct):
@@ -136,21 +142,25 @@ class MessageBrowser:
 
     async def act(self, queue: QueueMetadata, job: Job, cursor: Cursor) -> Step:
         seqs, step = await self._begin(queue, cursor)
-        if not (cursor.ends or job.dry_run):
-            return replace(step, cursor=Cursor(ends=await self._ends(queue, seqs)))
+        if not cursor.ends and (job.ends or not job.dry_run):
+            return replace(step, cursor=Cursor(ends=job.ends or await self._ends(queue, seqs)))
         until_s = time.monotonic() + STEP_SECONDS
         copies = job.verb == "copy" and not job.dry_run
         messages_max = MESSAGES_PER_ACCEPT_MAX if copies else EXPIRE_PER_ENTRY_MAX
         if rate := 0 if job.dry_run else job.rate:
             messages_max = min(messages_max, max(1, rate // PACED_PAGES_PER_SECOND))
         while step.cursor and (began_s := time.monotonic()) < until_s and not 0 < rate * STEP_SECONDS <= step.done:
+            if step.done >= job.most:
+                return replace(step, cursor=None)
             number, done_before = step.cursor.shard, step.done
             try:
                 if not (step.cursor.end_key or job.dry_run):  # among tasks, pages are exact and keys rise
                     await self._queues.execute(queue, queue.shard(number), Repair(Act.DELETE, []), INTERNAL)
                     seqs[number] = (await self._queues.summarize(queue, queue.shard(number))).seq
+                if cursor.ends:
                     step.cursor = replace(step.cursor, end_key=cursor.ends[number])
-                asked = Browse(seqs[number], step.cursor, job.wanted.filter, messages_max, copies)
+                length = min(messages_max, job.most - step.done)
+                asked = Browse(seqs[number], step.cursor, job.wanted.filter, length, copies)
                 page = await self._matches(queue, asked, job.wanted)
                 await self._act_on(queue, job, page.found, step)
             except OperationRefusedError as refused:
@@ -176,6 +186,10 @@ class MessageBrowser:
             if len(places) <= asked.messages_max:
                 return replace(page, found=[page.found[place] for place in places])
             length = places[asked.messages_max]
+
+    async def ends(self, queue: QueueMetadata) -> tuple[int, ...]:
+        """By shard number: the key that its next message gets, or 0 if it is empty."""
+        return await self._ends(queue, (await self._begin(queue, Cursor()))[0])
 
     async def _ends(self, queue: QueueMetadata, seqs: dict[int, int]) -> tuple[int, ...]:
         pages = await together(

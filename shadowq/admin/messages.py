@@ -18,6 +18,10 @@ class MessagesQuery(TypedDict, total=False):
 
     ``cursor``: from the previous answer. A POST needs ``job``, a random string that makes it idempotent. ``to``: the
     target of a copy or move. ``rate``: an act takes at most so many messages per second.
+
+    ``bound``: from ``/admin/queues/contents``. Give it to every step of a dry run and of the act that follows. They
+    then reach no later message, and no later queue of the same name. ``most``: the confirmed number, less what earlier
+    steps have done. It keeps the act from messages that did not match, or were in flight, when they were counted.
     """
 
     id: str
@@ -39,6 +43,8 @@ class MessagesQuery(TypedDict, total=False):
     to: str
     rate: Annotated[int, msgspec.Meta(ge=1, le=RATE_MAX)]
     dry_run: bool
+    bound: str
+    most: Number
 
 
 class FailureRow(TypedDict):

@@ -62,11 +62,64 @@ class QueuesPage(TypedDict):
 
 
 class NewQueue(msgspec.Struct, forbid_unknown_fields=True):
-    """``attributes``: as for CreateQueue. The other two make its RedrivePolicy."""
+    """``attributes`` and ``tags``: as for CreateQueue. The other two make its RedrivePolicy.
+
+    A ``dead_letter_queue`` that does not exist is created, with the queue's allowed regions and encryption.
+    """
 
     attributes: dict[str, str] = {}
     dead_letter_queue: str = ""
     receives_max: int = 10
+    tags: dict[str, str] = {}
+
+
+class CreatedQueue(TypedDict):
+    """``created_dead_letter_queue``: its name, if this request has created it."""
+
+    name: str
+    created_dead_letter_queue: NotRequired[str]
+
+
+class Settings(msgspec.Struct, forbid_unknown_fields=True):
+    """As in the SQS or SNS API. An empty value removes an attribute, and null removes a tag.
+
+    A change of a topic has either attributes or tags.
+    """
+
+    attributes: dict[str, str] = {}
+    tags: dict[str, str | None] = {}
+
+
+class ChangeQuery(QueueQuery, total=False):
+    """``queue``: a topic's name begins with ``topic:``. ``id``: refuse the request if the name has another one now.
+
+    A random ``job`` makes the request idempotent.
+    """
+
+    id: str
+    job: str
+
+
+class DeleteQuery(QueueQuery):
+    """``queue``: a topic's name begins with ``topic:``. ``id``: from ``/admin/queue-settings``.
+
+    The request is refused if the name has another id now, or if the queue has received messages since the ``bound``.
+    """
+
+    id: str
+    bound: NotRequired[str]
+
+
+class QueueContents(TypedDict):
+    """``messages``: all, with those in flight. ``bound``: names this queue, and the point up to which it was counted.
+
+    To purge the queue, delete its messages with that bound and no filter. Those in flight stay.
+    """
+
+    id: str
+    messages: int
+    in_flight: int
+    bound: str
 
 
 class PauseQuery(QueueQuery, total=False):
@@ -125,8 +178,14 @@ class SubscriberRow(TypedDict):
 
 
 class SubscriptionRow(TypedDict):
-    """``raw``: copies come without an envelope. ``filter_policy``: JSON, about attributes unless ``filters_body``."""
+    """``raw``: copies come without an envelope. ``filter_policy``: JSON, about attributes unless ``filters_body``.
 
+    ``attributes``: all that can be set, by SNS's names. Those without a value are empty.
+    """
+
+    id: NotRequired[str]
+    attributes: NotRequired[dict[str, str]]
+    replay_status: NotRequired[str | None]
     queue: str
     raw: bool
     filter_policy: str | None
@@ -135,8 +194,16 @@ class SubscriptionRow(TypedDict):
 
 
 class QueueDetails(TypedDict):
-    """``subscribers`` are those of a queue's CopyTo, and ``subscriptions`` those of a topic."""
+    """``subscribers`` are those of a queue's CopyTo, and ``subscriptions`` those of a topic.
 
+    ``attributes``: those that have a value, with defaults. Schedules are among them only with ``bodies=1``.
+    ``settable``: the names that a change may have, besides ``Schedule.NAME`` for a queue.
+    """
+
+    id: NotRequired[str]
+    arn: NotRequired[str]
+    attributes: NotRequired[dict[str, str]]
+    settable: NotRequired[list[str]]
     schedules: list[ScheduleRow]
     subscribers: list[SubscriberRow]
     subscriptions: NotRequired[list[SubscriptionRow]]

@@ -21,6 +21,7 @@ from shadowq.admin import (
     rollbacks,
     status,
     storage,
+    topics,
     traffic,
 )
 from shadowq.admin.route import Empty, Get, Named, Post, Route
@@ -77,13 +78,73 @@ USAGE = Get[traffic.UsageQuery, traffic.UsagePage](
 # --- queues and messages ---------------------------------------------------------------------------------------------
 
 QUEUES = Get[queues.QueuesQuery, queues.QueuesPage]("/admin/queues", "look", "List queues, or topics.", console=True)
-CREATE_QUEUE = Post[Named, queues.NewQueue, Named](
-    "/admin/queues", "administer", "Create a queue.", console=True, needs_etcd=True
+CREATE_QUEUE = Post[Named, queues.NewQueue, queues.CreatedQueue](
+    "/admin/queues", "administer", "Create a queue, and its dead-letter queue.", console=True, needs_etcd=True
+)
+CHANGE_QUEUE = Post[queues.ChangeQuery, queues.Settings, Empty](
+    "/admin/queues/change",
+    "administer",
+    "Set attributes or tags of a queue or topic.",
+    console=True,
+    needs_etcd=True,
+    rejects_unknown=True,
+    rejects_empty=True,
+)
+QUEUE_CONTENTS = Get[queues.QueueQuery, queues.QueueContents](
+    "/admin/queues/contents",
+    "look",
+    "Count a queue's messages, and get the bound for an act on them.",
+    console=True,
+    needs_shards="all",
+)
+DELETE_QUEUE = Post[queues.DeleteQuery, None, Empty](
+    "/admin/queues/delete",
+    "administer",
+    "Delete a queue or topic.",
+    console=True,
+    needs_etcd=True,
+    rejects_unknown=True,
+    rejects_empty=True,
+)
+CREATE_TOPIC = Post[Named, queues.Settings, Named](
+    "/admin/topics", "administer", "Create a topic.", console=True, needs_etcd=True, rejects_unknown=True
+)
+TEST_PUBLISH = Post[topics.TopicQuery, topics.TestMessage, topics.Matches](
+    "/admin/topics/test",
+    "operate",
+    "Tell which subscriptions would get a message, without publishing it.",
+    console=True,
+    rejects_unknown=True,
+    body_bytes_max=2 * COPY_BYTES_MAX,
+)
+SUBSCRIBE = Post[topics.SubscribeQuery, topics.SubscriptionSettings, topics.Subscribed](
+    "/admin/subscriptions",
+    "administer",
+    "Subscribe a queue to a topic.",
+    console=True,
+    needs_etcd=True,
+    rejects_unknown=True,
+)
+CHANGE_SUBSCRIPTION = Post[topics.SubscriptionQuery, topics.SubscriptionSettings, Empty](
+    "/admin/subscriptions/change",
+    "administer",
+    "Set attributes of a subscription.",
+    console=True,
+    needs_etcd=True,
+    rejects_unknown=True,
+)
+UNSUBSCRIBE = Post[topics.SubscriptionQuery, None, Empty](
+    "/admin/subscriptions/remove",
+    "administer",
+    "Remove a subscription.",
+    console=True,
+    needs_etcd=True,
+    rejects_unknown=True,
 )
 QUEUE_SETTINGS = Get[queues.SettingsQuery, queues.QueueDetails](
     "/admin/queue-settings",
     "look",
-    "Show a queue's or topic's schedules, subscribers, tags and policy.",
+    "Show a queue's or topic's attributes, schedules, subscribers and tags.",
     role_with={"bodies": "read"},
     console=True,
 )
@@ -234,6 +295,22 @@ FINISH_UPGRADE = Post[Empty, None, status.UpgradeState](
 KEYS = Get[Empty, access.KeyList]("/admin/keys", "look", "List access keys, without secrets.", console=True)
 CREATE_KEY = Post[Empty, access.NewKey, access.CreatedKey](
     "/admin/keys", "administer", "Create an access key.", console=True, needs_etcd=True
+)
+ROTATE_KEY = Post[access.RotateQuery, access.Successor, access.RotatedKey](
+    "/admin/keys/rotate",
+    "administer",
+    "Create a key with the grants of another, which then expires.",
+    console=True,
+    needs_etcd=True,
+    rejects_unknown=True,
+)
+CHANGE_KEY = Post[access.KeyQuery, access.KeyChange, access.KeyRow](
+    "/admin/keys/change",
+    "administer",
+    "Change an access key's grants or expiry.",
+    console=True,
+    needs_etcd=True,
+    rejects_unknown=True,
 )
 REVOKE_KEY = Post[access.KeyQuery, None, Empty](
     "/admin/keys/revoke", "administer", "Revoke an access key.", console=True, needs_etcd=True

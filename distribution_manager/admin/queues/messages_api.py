@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from distribution_manager.access.access_control import AccessDeniedError
 from distribution_manager.access.principals import INTERNAL
 from distribution_manager.admin.handlers import AdminContext, Handlers
+from distribution_manager.admin.queues.bounds import bound_of, ends_in
 from distribution_manager.admin.queues.cause_groups import CauseGroups
 from distribution_manager.admin.route_dispatch import Call, Errors, handles
 from distribution_manager.service.browser import Job, MessageBrowser, Step, Wanted
@@ -32,6 +33,7 @@ from shadowq.admin.messages import (
     MessagesQuery,
     SentMessage,
 )
+from shadowq.admin.queues import QueueContents, QueueQuery
 from shadowq.protocol.browsing import Cursor, Filter, Found
 from shadowq.protocol.commands import Content
 from shadowq.protocol.errors import InvalidMessageError, ProtocolError
@@ -81,6 +83,14 @@ class MessagesApi(Handlers):
         step = await self._browser.scan(queue, _start(query), causes.add, contents=bodies)
         return {"groups": causes.groups(), "examined": step.examined, "held": step.held, "cursor": _cursor_text(step)}
 
+    @handles(routes.QUEUE_CONTENTS, _ERRORS)
+    async def _contents(self, call: Call[QueueQuery]) -> QueueContents:
+        queue = await self._only_queue(call.query["queue"])
+        bound = bound_of(queue, await self._browser.ends(queue))  # first, so that the count has all that it covers
+        counts = await self._queues.counts(queue)
+        held = counts.waiting + counts.in_flight + counts.delayed
+        return {"id": queue.queue_id, "messages": held, "in_flight": counts.in_flight, "bound": bound}
+
     @handles(routes.ACT_ON_MESSAGES, _ERRORS)
     async def _act(self, call: Call[MessagesQuery]) -> ActStep:
         query = call.query
@@ -93,6 +103,8 @@ class MessagesApi(Handlers):
         if target is not None and target.attributes.get(KEEP_ORIGINALS) == "false":
             raise InvalidMessageError(f"{target.name} is a topic, and would not pass them on: name a subscriber")
         job = Job(query["job"], query["act"], _wanted(query), target, query.get("dry_run", False), query.get("rate", 0))
+        ends = ends_in(query["bound"], queue) if "bound" in query else ()
+        job = replace(job, ends=ends, most=query.get("most", job.most))
         step = await self._browser.act(queue, job, _start(query))
         return cast("ActStep", msgspec.structs.asdict(step) | {"cursor": _cursor_text(step)})
 
@@ -104,7 +116,7 @@ class MessagesApi(Handlers):
             raise InvalidMessageError("give the parameter job: a random string, the same if you retry the request")
         if queue.fifo and not new.group:
             raise InvalidMessageError("a message for a FIFO queue needs a group")
-        attributes = [_attribute(name, new.attributes[name]) for name in sorted(new.attributes)]
+        attributes = [given_attribute(name, new.attributes[name]) for name in sorted(new.attributes)]
         if not new.published:
             check_attributes(attributes)
         packed = pack_attributes(attributes) if attributes else b""
@@ -164,7 +176,7 @@ def _cursor_text(step: Step) -> str | None:
     return "-".join(".".join(map(str, numbers)) for numbers in (place, ends) if numbers)
 
 
-def _attribute(name: str, given: str | AttributeValue) -> Attribute:
+def given_attribute(name: str, given: str | AttributeValue) -> Attribute:
     kind, value = ("String", given) if isinstance(given, str) else (given["type"], given["value"])
     try:
         return name, kind, b64decode(value, validate=True) if kind.startswith("Binary") else value

@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-from hashlib import sha256
 from typing import Any
 
 from distribution_manager.access.principals import Principal
 from distribution_manager.admin.handlers import Handlers
 from distribution_manager.admin.operator_auth import CALLER
+from distribution_manager.admin.queues.administrators import invocation_of
 from distribution_manager.admin.route_dispatch import Call, Errors, RefusalError, handles
 from distribution_manager.core.metadata.queue_transactions import ShardConflictError
 from distribution_manager.core.queue_config.pause_attributes import PAUSE_REASON, PAUSED, PAUSED_UNTIL, pause_of
 from distribution_manager.service.errors import InvalidAttributeError, NoSuchQueueError, QueueUnavailableError
-from distribution_manager.service.retry_headers import NO_INVOCATION
 from shadowq.admin import routes
 from shadowq.admin.queues import MaxRateQuery, PauseQuery, QueuePause, UnpauseQuery
-from shadowq.protocol.commands import FINGERPRINT_BYTES, FIRST_ATTEMPT
 
 _ERRORS: Errors = {
     NoSuchQueueError: (404, "there is no queue {.args[0]!r}"),
@@ -46,9 +44,7 @@ class PauseApi(Handlers):
     async def _set(self, call: Call[Any], attributes: dict[str, str]) -> QueuePause:
         queue = await self._only_queue(call.query["queue"])
         author = Principal("", str(CALLER.get()))  # the operation log shows it in place of an access key
-        fingerprint = sha256(call.request.path_qs.encode(errors="replace")).digest()[:FINGERPRINT_BYTES]
-        invocation = (fingerprint, FIRST_ATTEMPT) if call.query.get("job") else NO_INVOCATION
-        after = await self._queues.change_queue(queue, author, attributes, invocation=invocation)
+        after = await self._queues.change_queue(queue, author, attributes, invocation=invocation_of(call))
         return {
             "queue": after.name,
             "pause": pause_of(after.attributes, self._queues.unix_ms),

@@ -1,4 +1,4 @@
-"""``GET /admin/queue-settings?queue=NAME``: a queue's schedules, subscribers, tags, policy and dead-letter sources.
+"""``GET /admin/queue-settings?queue=NAME``: a queue's attributes, schedules, subscribers and dead-letter sources.
 
 ``POST /admin/policy/remove`` is the way out of a policy that denies everybody, as the root user is in AWS.
 Both work for topics, which have policies too.
@@ -17,10 +17,16 @@ from typing import Final
 from distribution_manager.access.principals import INTERNAL
 from distribution_manager.admin.handlers import Handlers
 from distribution_manager.admin.route_dispatch import Call, RefusalError, handles
-from distribution_manager.core.queue_config.schedule_attributes import running_schedules, schedules_of
-from distribution_manager.core.queue_config.task_attributes import COPY_TO, subscribers_of
+from distribution_manager.core.etcd.records import QueueMetadata
+from distribution_manager.core.queue_config.pause_attributes import without_ended_pause
+from distribution_manager.core.queue_config.schedule_attributes import SCHEDULE_PREFIX, running_schedules, schedules_of
+from distribution_manager.core.queue_config.task_attributes import COPY_TO, TASK_ATTRIBUTES, subscribers_of
 from distribution_manager.core.queue_config.topic_attributes import Subscription, subscriptions_of
+from distribution_manager.frontends.sns import attributes as topic_attributes
+from distribution_manager.frontends.sns.subscriptions import settings_of
+from distribution_manager.service.attribute_validation import FIFO_ONLY, SETTABLE
 from distribution_manager.service.errors import NoSuchQueueError
+from distribution_manager.service.tags import reported_tags
 from shadowq.admin import routes
 from shadowq.admin.queues import QueueDetails, QueueQuery, ScheduleRow, SettingsQuery, SubscriptionRow
 from shadowq.admin.route import Empty
@@ -40,17 +46,29 @@ class QueueSettingsApi(Handlers):
         if queue is None:
             raise RefusalError(404, f"there is no queue {excerpt(name)}")
         subscribers, sources = subscribers_of(queue.attributes.get(COPY_TO, "")), self._queues.dead_letter_sources(name)
+        bodies, access = call.query.get("bodies") == "1", self._queues.access
         return {
-            "schedules": list(_schedules(queue.attributes, bodies=call.query.get("bodies") == "1")),
+            "id": queue.queue_id,
+            "arn": access.topic_arn(name) if is_topic(name) else access.queue_arn(name),
+            "attributes": self._attributes(queue, bodies=bodies),
+            "settable": _settable(queue),
+            "schedules": list(_schedules(queue.attributes, bodies=bodies)),
             "subscribers": [{"name": one.queue, "filter": one.match} for one in subscribers],
             "subscriptions": list(map(_subscription, subscriptions_of(queue.attributes))),
             "keeps_originals": queue.attributes.get(KEEP_ORIGINALS) != "false" and not is_topic(name),
-            "tags": queue.tags,
+            "tags": queue.tags if is_topic(name) else reported_tags(queue),
             "policy": queue.attributes.get("Policy"),
             "dead_letter_sources": [source.name for source in sources[:SOURCES_MAX]],
             "dead_letter_source_count": len(sources),
             "max_rate": int(queue.attributes.get("MaxRate", 0)) or None,
         }
+
+    def _attributes(self, queue: QueueMetadata, *, bodies: bool) -> dict[str, str]:
+        if is_topic(queue.name):
+            shown = topic_attributes.shown(queue, self._queues.access.topic_arn(queue.name))
+            return {name: shown[name] for name in _settable(queue) if shown.get(name)}
+        shown = without_ended_pause(self._queues.reported_attributes(queue), self._queues.unix_ms)
+        return {name: shown[name] for name in sorted(shown) if bodies or not name.startswith(SCHEDULE_PREFIX)}
 
     @handles(routes.REMOVE_POLICY, {NoSuchQueueError: (404, "there is no queue {.args[0]!r}")})
     async def _remove_policy(self, call: Call[QueueQuery]) -> Empty:
@@ -62,8 +80,16 @@ class QueueSettingsApi(Handlers):
         return {}
 
 
+def _settable(queue: QueueMetadata) -> list[str]:
+    names = set(topic_attributes.SETTABLE) if is_topic(queue.name) else SETTABLE | TASK_ATTRIBUTES
+    return sorted(names - ({"FifoQueue"} if queue.fifo else {*FIFO_ONLY, topic_attributes.SCOPE}))
+
+
 def _subscription(one: Subscription) -> SubscriptionRow:
     return {
+        "id": one.id,
+        "attributes": settings_of(one),
+        "replay_status": one.replay_status or None,
         "queue": one.queue,
         "raw": one.raw,
         "filter_policy": one.filter_policy or None,

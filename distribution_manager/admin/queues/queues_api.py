@@ -1,7 +1,6 @@
-"""``/admin/queues``: GET gives a page of queues, with where they are and what they hold. POST creates one.
+"""``/admin/queues``: GET gives a page of queues, with where they are and what they hold.
 
-GET takes ``search`` (a part of the name), ``page`` (from 0) and ``topics``, or ``queues=A,B``. POST takes ``name``, and
-may be repeated.
+GET takes ``search`` (a part of the name), ``page`` (from 0) and ``topics``, or ``queues=A,B``.
 Invariant: looking wakes no queue. If no owner says what a queue holds, its replicas tell the depth; the rest is null.
 """
 
@@ -9,25 +8,19 @@ from __future__ import annotations
 
 import asyncio
 
-import msgspec
-
-from distribution_manager.admin.handlers import AdminContext, Handlers, refuse_topic
+from distribution_manager.admin.handlers import AdminContext, Handlers
 from distribution_manager.admin.monitoring.activity import NAMED_MAX, ActivityApi, named_queues
 from distribution_manager.admin.monitoring.availability_counts import shown_verdict
 from distribution_manager.admin.monitoring.consumers_api import ConsumersApi
-from distribution_manager.admin.route_dispatch import Call, RefusalError, handles
+from distribution_manager.admin.route_dispatch import Call, handles
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.queue_config.pause_attributes import pause_of
 from distribution_manager.core.queue_config.queue_attributes import DEFAULTS
 from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
-from distribution_manager.service.errors import TRY_AGAIN, AttributesDifferError, InvalidQueueNameError
 from distribution_manager.service.queue_lookup import dead_letter_queue
 from shadowq.admin import routes
 from shadowq.admin.queues import QueuesPage, QueuesQuery, QueueSummary
-from shadowq.admin.route import Named
 from shadowq.admin.traffic import Contents
-from shadowq.protocol.errors import ProtocolError, RejectedError
-from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX
 from shadowq.protocol.topics import TOPIC_PREFIX, is_topic
 
 
@@ -108,28 +101,3 @@ class QueuesApi(Handlers):
             row["owner"], row["depth"] = held["owner"], held["depth"]
             row["in_flight"], row["oldest_s"] = held["in_flight"], held["oldest_s"]
         return row
-
-    @handles(routes.CREATE_QUEUE)
-    async def _create(self, call: Call[Named]) -> Named:
-        name = call.query["name"]
-        try:
-            new = routes.CREATE_QUEUE.decode_body(call.body)
-            attributes = new.attributes | ({"FifoQueue": "true"} if name.endswith(".fifo") else {})
-            if new.dead_letter_queue:
-                refuse_topic(new.dead_letter_queue)
-                target = self._queues.access.queue_arn(new.dead_letter_queue)
-                policy = {"deadLetterTargetArn": target, "maxReceiveCount": new.receives_max}
-                attributes["RedrivePolicy"] = msgspec.json.encode(policy).decode()
-            await self._queues.create_queue(name, attributes, {})
-        except TRY_AGAIN:
-            raise  # see Operators.serve
-        except InvalidQueueNameError:
-            raise RefusalError(
-                400,
-                f"a queue's name has 1 to {QUEUE_NAME_CHARACTERS_MAX} letters, digits, - and _, and may end with .fifo",
-            ) from None
-        except AttributesDifferError as error:
-            raise RefusalError(409, f"there is a queue {name} already, with another {error.args[0]}") from error
-        except (ProtocolError, RejectedError) as error:
-            raise RefusalError(400, str(error)) from error
-        return {"name": name}

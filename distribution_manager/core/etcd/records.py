@@ -364,6 +364,8 @@ class AccessKeyRecord(StoredRecord, frozen=True):
 
     ``user``: the last part of the principal's ARN. ``account``: "" means the managers' own account. The limits
     apply in each manager separately; 0 means the manager's default.
+    ``created_ms`` rises whenever the key loses a right (metadata/key_changes.py), and ``first_created_ms`` then keeps
+    its first value. ``expires_ms``: Unix time; 0 means never. ``successor``: the id of the key that has replaced it.
     """
 
     access_key_id: str
@@ -376,6 +378,13 @@ class AccessKeyRecord(StoredRecord, frozen=True):
     connections_max: int = 0
     created_ms: int = 0
     bytes_per_second: int = 0
+    expires_ms: int = 0
+    first_created_ms: int = 0
+    successor: str = ""
+
+    @property
+    def born_ms(self) -> int:
+        return self.first_created_ms or self.created_ms
 
     def __repr__(self) -> str:
         return f"AccessKeyRecord({self.access_key_id!r}, user={self.user!r})"

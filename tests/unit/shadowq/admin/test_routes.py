@@ -68,7 +68,8 @@ def test_the_console_names_only_fields_that_its_routes_have() -> None:
 def test_the_types_agree_with_the_records_of_the_manager() -> None:
     assert get_args(OperatorRole) == ROLES
     assert tuple(ShardAttributes.__annotations__) == SHARD_ATTRIBUTES
-    assert {*NewKey.__annotations__, "sealed", "format"} == set(AccessKeyRecord.__struct_fields__)
+    managers_own = {"sealed", "format", "first_created_ms", "successor"}
+    assert {*NewKey.__annotations__, *managers_own} == set(AccessKeyRecord.__struct_fields__)
     assert {*NewOperator.__annotations__, "sign_outs", "format"} == set(OperatorRecord.__struct_fields__)
 
 
