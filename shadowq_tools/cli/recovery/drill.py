@@ -27,6 +27,7 @@ from shadowq.text.tables import table
 from shadowq.text.terminal import fail, notify, say
 from shadowq_tools.cli.arguments import ATTENTION, Run, add_command, add_local_command, print_result
 from shadowq_tools.cli.cluster_selection import VARIABLES, ChosenCluster, Setting, add_manager_options, choose_cluster
+from shadowq_tools.cli.confirmation import agreed
 from shadowq_tools.cli.context_file import config_folder
 from shadowq_tools.cli.local.local_cluster import StopSignals
 from shadowq_tools.cli.monitoring.doctor import look_twice
@@ -112,7 +113,7 @@ def run_drill(options: argparse.Namespace) -> int:
         print_result(options, {"steps": msgspec.to_builtins(journal.steps), "plan": text}, text)
         return 0
     say(text, sys.stderr)
-    if not (cluster.is_local or options.yes or _agreed()):
+    if not (cluster.is_local or options.yes or agreed()):
         return fail("the drill was not started: answer yes, or add --yes")
     return _conclude(options, *_carry_out(options, journal, admin))
 
@@ -230,13 +231,6 @@ def _ask_doctor(admin: AdminClient, *, local: bool) -> None:
     for finding in diagnose(before or now, now):
         if finding.kind not in HARMLESS_FINDINGS and not (local and finding.kind == "unsteady"):
             raise ClusterError(f"{finding.where}: {finding.problem}: see shadowq doctor")
-
-
-def _agreed() -> bool:
-    if not sys.stdin.isatty():
-        return False
-    say("Type yes to begin: ", sys.stderr, end="")
-    return sys.stdin.readline().strip().lower() == "yes"
 
 
 def _begin(options: argparse.Namespace, journal: Journal) -> Path:
