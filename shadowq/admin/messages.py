@@ -97,7 +97,7 @@ class MessagesPage(TypedDict):
 
 class ActStep(TypedDict):
     """Repeat the request with ``cursor`` until that is null. ``done``: matches acted on. ``waiting``: why it is
-    stalled.
+    stalled. ``bound``: give it to the further steps.
     """
 
     cursor: str | None
@@ -108,6 +108,7 @@ class ActStep(TypedDict):
     gone: int
     without_source: int
     waiting: str
+    bound: NotRequired[str]
 
 
 class NewMessage(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):

@@ -51,6 +51,8 @@ RECORDED_REVOCATIONS = 6
 """etcd records which access keys and operators were revoked (metadata/revocations.py)."""
 KEY_LIFE_CYCLE = 6
 """Access keys expire, and are rotated and changed (AccessKeyRecord.expires_ms)."""
+BOUNDED_ACTS = 6
+"""Every manager takes the parameter ``bound`` of an operator's act, so a step can hand one out."""
 RELAYED_ROWS = 6
 """Queues and topics take the rows of a database's outbox (AcceptRows)."""
 HISTORY = 6

@@ -36,6 +36,7 @@ OPERATE = {
     "pause",
     "unpause",
     "max-rate",
+    "topics/test",
 }
 READS = {"backup/catalog": "administer", "backup/copy": "administer", "recovery/export": "read"}
 

@@ -34,6 +34,7 @@ from shadowq.admin.messages import (
     SentMessage,
 )
 from shadowq.admin.queues import QueueContents, QueueQuery
+from shadowq.protocol import versions
 from shadowq.protocol.browsing import Cursor, Filter, Found
 from shadowq.protocol.commands import Content
 from shadowq.protocol.errors import InvalidMessageError, ProtocolError
@@ -106,7 +107,10 @@ class MessagesApi(Handlers):
         ends = ends_in(query["bound"], queue) if "bound" in query else ()
         job = replace(job, ends=ends, most=query.get("most", job.most))
         step = await self._browser.act(queue, job, _start(query))
-        return cast("ActStep", msgspec.structs.asdict(step) | {"cursor": _cursor_text(step)})
+        answer = cast("ActStep", msgspec.structs.asdict(step) | {"cursor": _cursor_text(step)})
+        if step.cursor and step.cursor.ends and self._queues.supports(versions.BOUNDED_ACTS):
+            answer["bound"] = bound_of(queue, step.cursor.ends)
+        return answer
 
     @handles(routes.SEND_MESSAGE, _ERRORS)
     async def _send(self, call: Call[MessagesQuery]) -> SentMessage:

@@ -44,7 +44,7 @@ class QueueSettingsApi(Handlers):
         name = call.query["queue"]
         queue = self._core.directory.queue(name)
         if queue is None:
-            raise RefusalError(404, f"there is no queue {excerpt(name)}")
+            raise RefusalError(404, f"there is no {'' if is_topic(name) else 'queue '}{excerpt(name)}")
         subscribers, sources = subscribers_of(queue.attributes.get(COPY_TO, "")), self._queues.dead_letter_sources(name)
         bodies, access = call.query.get("bodies") == "1", self._queues.access
         return {
