@@ -20,7 +20,7 @@ from shadowq_tools.cli.maintenance import evacuation, init, queue_moves, scrub, 
 from shadowq_tools.cli.monitoring import consumers, doctor, geography, operation_log, top, usage, why
 from shadowq_tools.cli.overview import OverviewParser
 from shadowq_tools.cli.processes import proxy, run_manager
-from shadowq_tools.cli.queues import bridge, history, messages, migrate, outbox, pause, shards
+from shadowq_tools.cli.queues import bridge, history, managing, messages, migrate, outbox, pause, shards, topics
 from shadowq_tools.cli.recovery import backup, drill, recover, rollbacks
 from shadowq_tools.cli.setup import completion, context_commands
 
@@ -44,6 +44,8 @@ GROUPS = (
     shards,
     evacuation,
     drill,
+    managing,
+    topics,
     messages,
     pause,
     operation_log,

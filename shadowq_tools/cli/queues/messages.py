@@ -1,6 +1,7 @@
 """``shadowq messages``: look at a queue's messages without receiving them, and act on those that match.
 
 Model: the command asks for one step after the other (service/browser.py). So Ctrl-C stops the work within a second.
+Invariant: an act that was confirmed takes no more messages than the question named, and none that came later.
 """
 
 from __future__ import annotations
@@ -13,10 +14,12 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any, Final, Literal
 
+import msgspec
+
 from shadowq.admin import routes
 from shadowq.admin.log import LogOptions
 from shadowq.admin.messages import MessageRow, MessagesQuery, NewMessage
-from shadowq.client.admin import ClusterError
+from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.protocol.tasks import FAILURE_ATTRIBUTE
 from shadowq.telemetry.logs import printable
 from shadowq.text.terminal import notify, say
@@ -30,6 +33,7 @@ from shadowq_tools.cli.arguments import (
     time_ms,
 )
 from shadowq_tools.cli.cluster_selection import add_cluster_command, admin_client
+from shadowq_tools.cli.confirmation import add_yes, confirm
 from shadowq_tools.cli.monitoring.operation_log import all_logs, operation_line
 from shadowq_tools.cli.progress import ProgressBar
 from shadowq_tools.cli.queues.causes import run_causes
@@ -43,6 +47,8 @@ ACTS: Final = {
     "release": ("released", "make matching messages visible now, even if they are in flight"),
     "delete": ("deleted", "delete the messages that match"),
 }
+CONFIRMED: Final = ("delete", "move", "redrive")
+"""At a terminal, these ask first."""
 LEFT_OUT: Final = {
     "in_flight": "are in flight or behind one that is, and stay",
     "without_source": "have no queue to go back to, and stay",
@@ -90,6 +96,8 @@ def add_commands(commands: Any) -> None:
         act.add_argument("--rate", type=positive_number, metavar="N", help="maximum number of messages per second")
         act.add_argument("--dry-run", action="store_true", help="only count the messages")
         act.add_argument("--resume", metavar="PLACE", help="resume an interrupted run of the same command")
+        if verb in CONFIRMED:
+            add_yes(act)
 
 
 def _command(verbs: Any, name: str, run: Any, text: str) -> argparse.ArgumentParser:
@@ -203,8 +211,7 @@ def run_show(options: argparse.Namespace) -> int:
 
 
 def run_send(options: argparse.Namespace) -> int:
-    body = _body_from_stdin() if options.body == "-" else options.body
-    message = NewMessage(body, options.group, dict(options.attribute))
+    message = NewMessage(given_body(options), options.group, dict(options.attribute))
     job, client = options.resume or secrets.token_hex(8), admin_client(options)
     try:
         sent = client.send_message(options.queue, job, message, dry_run=options.dry_run)
@@ -215,8 +222,10 @@ def run_send(options: argparse.Namespace) -> int:
     return 0
 
 
-def _body_from_stdin() -> str:
-    """Read a body from standard input. It drops a byte order mark, and keeps the line ends. Raises ClusterError."""
+def given_body(options: argparse.Namespace) -> str:
+    """For -, read standard input. That drops a byte order mark, and keeps the line ends. Raises ClusterError."""
+    if options.body != "-":
+        return str(options.body)
     source = "the body on standard input"
     try:
         return decode(within_limit(sys.stdin.buffer.read(FILE_BYTES_MAX + 1), source), source)
@@ -228,39 +237,78 @@ def run_act(options: argparse.Namespace) -> int:
     query, client = _filters(options), admin_client(options)
     if query.keys() == {"queue"} and not options.all:
         raise ClusterError(f"give a filter such as --id, or --all to {options.verb} every message of {options.queue}")
-    cursor: str | None
-    job, _, cursor = (options.resume or f"{secrets.token_hex(8)}:0").partition(":")
-    query |= {"act": options.verb, "job": job, "dry_run": options.dry_run}
+    query |= {"act": options.verb, "dry_run": options.dry_run}
     if options.to is not None:
         query["to"] = options.to
     if options.rate is not None:
         query["rate"] = options.rate
-    counts, held, told = Counter[str](), 0, {""}
-    with ProgressBar() as bar:
-        while cursor is not None:
-            try:
-                step = client.act_on_messages(query | {"cursor": cursor})
-            except (KeyboardInterrupt, ClusterError) as error:
-                if cursor == "0":  # the first step changes nothing
-                    raise
-                place = {"cause": options.cause, "by": options.by, "rate": options.rate, "resume": f"{job}:{cursor}"}
-                notify(f"so far: {_summary(options, counts)}")
-                again = f"Nothing is lost. To continue, rerun the command with {as_options(place)}"
-                raise ClusterError(f"{str(error) or 'interrupted'}. {again}") from error
-            counts.update({name: step[name] for name in ("examined", "done", "in_flight", "without_source", "gone")})
-            cursor, held = step["cursor"], held or step["held"]
-            if not step["examined"] and step["waiting"] not in told:
-                told.add(step["waiting"])
-                notify(f"waiting: {step['waiting']}")
-            bar.show(counts["examined"], held, _summary(options, counts))
-    print_result(options, counts, _summary(options, counts))
+    if options.verb in CONFIRMED and not (options.yes or options.dry_run or options.resume) and sys.stdin.isatty():
+        query["bound"] = client.call(routes.QUEUE_CONTENTS({"queue": options.queue}))["bound"]
+        counted = _all_steps(client, query | {"dry_run": True}, None)
+        query["most"], target = counted["done"], f" to {options.to}" if options.to else ""
+        confirm(options, f"From {options.queue}{target}, {_summary(query | {'dry_run': True}, counted)}.")
+    counts = _all_steps(client, query, options.resume)
+    print_result(options, counts, _summary(query, counts))
     if options.cause and not counts["done"]:
         notify("--cause needs the same --by as shadowq messages causes had, and the whole id")
     return 0
 
 
-def _summary(options: argparse.Namespace, counts: Counter[str]) -> str:
-    done = (
-        f"{counts['done']:,} of {counts['examined']:,} messages {'would be ' * options.dry_run}{ACTS[options.verb][0]}"
-    )
+def run_purge(options: argparse.Namespace) -> int:
+    """``shadowq queues purge``. Unlike PurgeQueue, it cannot delete a message that nobody has counted."""
+    client = admin_client(options)
+    query: MessagesQuery = {"queue": options.queue, "act": "delete"}
+    if not options.resume:
+        contents = client.call(routes.QUEUE_CONTENTS({"queue": options.queue}))
+        query["bound"] = contents["bound"]
+        plan = f"This deletes the {contents['messages']:,} messages of queue {options.queue}"
+        confirm(options, f"{plan}, except those in flight (now {contents['in_flight']:,}). Later ones stay.")
+    counts = _all_steps(client, query, options.resume)
+    print_result(options, counts, _summary(query, counts))
+    return 0
+
+
+def _all_steps(client: AdminClient, asked: MessagesQuery, resume: str | None) -> Counter[str]:
+    """``resume``: JOB:CURSOR, and then :BOUND and :MOST if the act has them."""
+    query = _resumed(asked, resume) if resume else asked | {"job": secrets.token_hex(8), "cursor": "0"}
+    counts, held, told = Counter[str](), 0, {""}
+    with ProgressBar() as bar:
+        while True:
+            try:
+                step = client.act_on_messages(query)
+            except (KeyboardInterrupt, ClusterError) as error:
+                if query["cursor"] == "0" or ("bound" in asked and query.get("dry_run")):  # nothing has changed
+                    raise
+                place = ":".join(str(query.get(name)) for name in ("job", "cursor", "bound", "most") if name in query)
+                again = as_options({name: query.get(name) for name in ("cause", "by", "rate")} | {"resume": place})
+                notify(f"so far: {_summary(query, counts)}")
+                problem = str(error) or "interrupted"
+                raise ClusterError(
+                    f"{problem}. Nothing is lost. To continue, rerun the command with {again}"
+                ) from error
+            counts.update({name: step[name] for name in ("examined", "done", "in_flight", "without_source", "gone")})
+            if step["cursor"] is None:
+                return counts
+            query["cursor"], held = step["cursor"], held or step["held"]
+            if "bound" in step:
+                query["bound"] = step["bound"]
+            if "most" in query:
+                query["most"] -= step["done"]
+            if not step["examined"] and step["waiting"] not in told:
+                told.add(step["waiting"])
+                notify(f"waiting: {step['waiting']}")
+            bar.show(counts["examined"], held, _summary(query, counts))
+
+
+def _resumed(asked: MessagesQuery, resume: str) -> MessagesQuery:
+    parts = dict(zip(("job", "cursor", "bound", "most"), resume.split(":", 3), strict=False))
+    try:
+        return msgspec.convert({**asked, "cursor": "", **parts}, MessagesQuery, strict=False)
+    except msgspec.ValidationError as error:
+        raise ClusterError(f"--resume needs the text that the interrupted command has printed: {error}") from error
+
+
+def _summary(query: MessagesQuery, counts: Counter[str]) -> str:
+    verb = f"{'would be ' * query.get('dry_run', False)}{ACTS[query['act']][0]}"
+    done = f"{counts['done']:,} of {counts['examined']:,} messages {verb}"
     return "; ".join([done, *(f"{counts[name]:,} {text}" for name, text in LEFT_OUT.items() if counts[name])])
