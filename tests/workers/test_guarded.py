@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import socket
 import ssl
 import time
@@ -84,6 +85,23 @@ async def test_grants_apply_and_a_revoked_key_loses_its_stream(cluster: LocalClu
         assert (await leaver.wait("grants", task)).attempts == 1
         write_keys(cluster.data_dir, ADMIN, RECEIVER, SINGLE, SLOW, CONSUMER, READER)
         with pytest.raises(ClientError, match=r"UNAUTHENTICATED.*revoked"):
+            await running
+
+
+async def test_a_workers_stream_ends_when_its_key_expires(cluster: LocalCluster) -> None:
+    path, key = cluster.data_dir / "keys.json", ("guest", "g" * 40)
+    records = json.loads(path.read_text())
+    guest = records[0] | {"access_key_id": key[0], "secret": key[1]}
+    path.write_text(json.dumps([*records, guest]))
+    async with connect(cluster, key) as client:
+        async with asyncio.timeout(30):
+            while isinstance(
+                (await asyncio.gather(client.create_queue("ends"), return_exceptions=True))[0], ClientError
+            ):
+                await asyncio.sleep(0.1)
+        running = asyncio.create_task(worker_of("ends").run(client))
+        path.write_text(json.dumps([*records, guest | {"expires_ms": int(time.time() * 1000) + 5_000}]))
+        with pytest.raises(ClientError, match=r"UNAUTHENTICATED.*key has expired"):
             await running
 
 

@@ -193,24 +193,23 @@ class Directory:
         for change in changes:
             self.watched_revision = change.mod_revision
             if change.value is None:
-                if removals[change.mod_revision] == 1:  # whoever wipes a range of etcd revokes nothing
-                    self._note_revocation(change.key, self.credential(change.key))
+                # whoever wipes a range of etcd revokes nothing
+                if removals[change.mod_revision] == 1 and (held := self.credential(change.key)) is not None:
+                    self._note_revocation(change.key, held.created_ms)
                 self._forget(change.key, change.mod_revision)
                 self._removal_revision = change.mod_revision
             else:
-                held = self.credential(change.key)
                 self.learn(KeyValue(change.key, change.value, change.mod_revision))
-                if held and (now := self.credential(change.key)) and now.created_ms > held.created_ms:
-                    self._note_revocation(change.key, held)  # it has lost a right: see key_changes.py
+                if isinstance(held := self.credential(change.key), AccessKeyRecord) and held.first_created_ms:
+                    self._note_revocation(change.key, held.created_ms - 1)  # it has lost a right: see key_changes.py
                 if change.key in self.revocations and self.is_revoked_with(change.key, self.revocations[change.key]):
                     del self.revocations[change.key]  # it was put back on purpose
 
-    def _note_revocation(self, key: str, held: AccessKeyRecord | OperatorRecord | None) -> None:
-        if held is not None:
-            self.revocations.pop(key, None)
-            self.revocations[key] = held.created_ms
-            if len(self.revocations) > REVOCATIONS_KEPT_MAX:
-                del self.revocations[next(iter(self.revocations))]
+    def _note_revocation(self, key: str, created_ms: int) -> None:
+        self.revocations.pop(key, None)
+        self.revocations[key] = created_ms
+        if len(self.revocations) > REVOCATIONS_KEPT_MAX:
+            del self.revocations[next(iter(self.revocations))]
 
     def outcome(self, outcome: Outcome) -> None:
         """Takes over the values that one of our own transactions has read.

@@ -176,3 +176,30 @@ async def test_an_abandoned_creation_is_dropped(manager: MemoryManager, address:
         abandoned.request("POST", routes.CREATE_KEY.path, json.dumps(KEY))
     await asyncio.to_thread(AdminClient([f"http://{address}"]).create_access_key, KEY | {"access_key_id": "AKIA2"})
     assert list(manager.core.directory.access_keys) == ["AKIA2"]
+
+
+async def test_no_key_expires_while_an_old_manager_may_run(
+    manager: MemoryManager, address: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    manager.core.env.version = versions.OLDEST_PEER
+    await asyncio.to_thread(AdminClient([f"http://{address}"]).create_access_key, KEY)
+    for command in "create me --full-access --expires=1d", "rotate AKIA1 --overlap=1d", "change AKIA1 --expires=1d":
+        assert await asyncio.to_thread(cli.main, ["keys", *command.split(), "--manager", address]) == FAILED
+        assert "run shadowq upgrade --finish" in capsys.readouterr().err
+    (record,) = manager.core.directory.access_keys.values()
+    assert b"expires" not in encode_record(record)
+
+
+async def test_a_rotation_can_be_repeated_and_revokes_the_eternal_record(manager: MemoryManager, address: str) -> None:
+    client, directory = AdminClient([f"http://{address}"]), manager.core.directory
+    manager.core.env.version = versions.NEWEST
+    await asyncio.to_thread(client.create_access_key, KEY)
+    eternal = directory.access_keys["AKIA1"]
+    request = routes.ROTATE_KEY({"id": "AKIA1", "overlap_s": 60}, {"access_key_id": "AKIA2", "secret": SECRET[::-1]})
+    assert await asyncio.to_thread(client.call, request) == await asyncio.to_thread(client.call, request)
+    old, new = directory.access_keys["AKIA1"], directory.access_keys["AKIA2"]
+    assert (old.expires_ms - new.created_ms, new.expires_ms) == (60_000, 0)
+    assert (CIPHER.open("AKIA1", old.sealed), CIPHER.open("AKIA2", new.sealed)) == (SECRET, SECRET[::-1])
+    assert names_against("keys/AKIA1", eternal) & directory.revoked.keys()
+    assert not names_against("keys/AKIA1", old) & directory.revoked.keys()
+    assert eternal.created_ms <= directory.revocations["keys/AKIA1"] < old.created_ms, "what a second etcd is told"
