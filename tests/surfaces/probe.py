@@ -50,6 +50,8 @@ COMMANDS_WITH_JSON = (
     *("messages send orders body", "messages list orders", "top --once", "drain r-three --undo"),
     *("rebalance --dry-run", "restored", "usage", "why orders", "doctor", "promote orders --to r-two"),
     *("scrub", "encryption", "consumers orders", "messages causes orders", "pause orders", "unpause orders"),
+    *("queues list", "queues show orders", "topics create probed", "topics subscribe probed orders", "topics list"),
+    *("topics show probed", "topics test probed body"),
 )
 _VARYING_KEY = re.compile(rf"{'|'.join(REGIONS)}|[0-9a-f]{{16}}|^[0-9]|^orders$|\.fifo$")
 

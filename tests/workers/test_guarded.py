@@ -95,7 +95,7 @@ async def test_a_workers_stream_ends_when_its_key_expires(cluster: LocalCluster)
     path.write_text(json.dumps([*records, guest]))
     async with connect(cluster, key) as client:
         async with asyncio.timeout(30):
-            while isinstance(
+            while isinstance(  # noqa: ASYNC110
                 (await asyncio.gather(client.create_queue("ends"), return_exceptions=True))[0], ClientError
             ):
                 await asyncio.sleep(0.1)

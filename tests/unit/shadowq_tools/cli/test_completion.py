@@ -16,7 +16,7 @@ pytestmark = pytest.mark.skipif(shutil.which("bash") is None, reason="without ba
     ("words", "offered"),
     [
         (["sta"], ["status"]),
-        (["keys", ""], ["create", "list", "revoke", "--help"]),
+        (["keys", ""], ["create", "list", "rotate", "change", "revoke", "--help"]),
         (["keys", "create", "status", "--acc"], ["--account"]),
         (["drain", "--data", "x", "r1", "--un"], ["--undo"]),
         (["drain", "r"], []),
