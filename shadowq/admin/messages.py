@@ -18,6 +18,10 @@ class MessagesQuery(TypedDict, total=False):
 
     ``cursor``: from the previous answer. A POST needs ``job``, a random string that makes it idempotent. ``to``: the
     target of a copy or move. ``rate``: an act takes at most so many messages per second.
+
+    ``bound``: from ``/admin/queues/contents``. Give it to every step of a dry run and of the act that follows. They
+    then reach no later message, and no later queue of the same name. ``most``: the confirmed number, less what earlier
+    steps have done. It keeps the act from messages that did not match, or were in flight, when they were counted.
     """
 
     id: str
@@ -39,6 +43,8 @@ class MessagesQuery(TypedDict, total=False):
     to: str
     rate: Annotated[int, msgspec.Meta(ge=1, le=RATE_MAX)]
     dry_run: bool
+    bound: str
+    most: Number
 
 
 class FailureRow(TypedDict):
@@ -91,7 +97,7 @@ class MessagesPage(TypedDict):
 
 class ActStep(TypedDict):
     """Repeat the request with ``cursor`` until that is null. ``done``: matches acted on. ``waiting``: why it is
-    stalled.
+    stalled. ``bound``: give it to the further steps.
     """
 
     cursor: str | None
@@ -102,6 +108,7 @@ class ActStep(TypedDict):
     gone: int
     without_source: int
     waiting: str
+    bound: NotRequired[str]
 
 
 class NewMessage(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
