@@ -48,6 +48,7 @@ from shadow_nodes.transfer.catch_up_routes import ReplicaRoutes
 from shadow_nodes.transfer.record_repair import RecordRepair
 from shadow_nodes.transfer.recovery_routes import RecoveryRoutes
 from shadow_nodes.transfer.restore_routes import RestoreRoutes
+from shadowq.net.certificates import is_operators
 from shadowq.net.frame_writer import FrameWriter
 from shadowq.net.health import HealthListener, health_answer
 from shadowq.net.link_listener import BoundedRunner
@@ -253,7 +254,8 @@ class NodeServer:
     async def _authorize(
         self, request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
     ) -> web.StreamResponse:
-        if request.path not in OPEN_PATHS and not self._credentials.is_member(request):
+        is_open = request.path in OPEN_PATHS and not is_operators(request.get_extra_info("peercert"))
+        if not is_open and not self._credentials.is_member(request):
             log.info("a request lacks the cluster's secret: %.200s", request.path, extra={"client": request.remote})
             raise web.HTTPUnauthorized(text="this node needs the cluster's secret, which the request lacks\n")
         try:

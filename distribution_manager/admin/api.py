@@ -107,7 +107,7 @@ class AdminApi(Handlers):
     async def _authorize(
         self, request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
     ) -> web.StreamResponse:
-        if request.path in OPEN_PATHS:
+        if request.path in OPEN_PATHS and self.operators.may_see_open_pages(request):
             return await handler(request)
         return await self.operators.serve(request, partial(answer_in_time, self._core, handler))
 

@@ -36,6 +36,7 @@ from distribution_manager.service.errors import QueueUnavailableError, ShardNotN
 from shadowq.admin import routes
 from shadowq.admin.access import OperatorList, OperatorRow
 from shadowq.admin.route import Empty, Named
+from shadowq.net.certificates import is_operators
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.net.link_listener import CONNECTIONS_MAX
 from shadowq.now import utc_text
@@ -102,6 +103,10 @@ class Operators:
             if record.token_sha256 == found:
                 return Caller(name, record.role)
         return None
+
+    def may_see_open_pages(self, request: web.Request) -> bool:
+        """Probes and Prometheus need no token, but the holder of an operator's certificate does."""
+        return not is_operators(request.get_extra_info("peercert")) or self.caller(request) is not None
 
     def admit_connection(self, request: web.Request) -> bool:
         """Whether the request's connection is freed from the bounds for strangers (link_listener.py)."""

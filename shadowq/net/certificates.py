@@ -15,6 +15,7 @@ import re
 import ssl
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 from cryptography import x509
 from prometheus_client.core import GaugeMetricFamily, Metric
@@ -27,6 +28,8 @@ MakeContext = Callable[[], ssl.SSLContext]
 _OPENSSL_MARKS = re.compile(r"^\[[^]]*\] | \(_ssl\.c:\d+\)$")
 HANDSHAKE_TURNS = 4
 """More than both sides of a handshake need."""
+OPERATORS_UNIT = "shadowq operators"
+"""In the subject of an operator's certificate. That outlasts the operator's removal, so alone it opens no page."""
 
 
 def client_tls(ca_file: str, certificate_file: str = "", key_file: str = "") -> ssl.SSLContext:
@@ -72,6 +75,11 @@ def _naming(*files: str) -> Iterator[None]:
 def explain_tls(error: ssl.SSLError) -> str:
     """OpenSSL's reason, without its codes and source lines."""
     return _OPENSSL_MARKS.sub("", error.strerror or str(error))
+
+
+def is_operators(certificate: dict[str, Any] | None) -> bool:
+    """``certificate``: a connection's ``peercert``."""
+    return (("organizationalUnitName", OPERATORS_UNIT),) in (certificate or {}).get("subject", ())
 
 
 def check_own_certificate(context: ssl.SSLContext, certificate: Path, key: Path) -> None:
@@ -122,7 +130,7 @@ class Certificates(Collector):
     def loaded(self, *files: Path) -> None:
         """Notes when the certificates of these files end, for the metrics."""
         for path in files:
-            self._ends_s[path] = _end_s(path)
+            self._ends_s[path] = file_end_s(path)
 
     def collect(self) -> Iterator[Metric]:
         ends = GaugeMetricFamily(
@@ -175,7 +183,7 @@ class _ReloadableContext:
         return None
 
 
-def _end_s(path: Path) -> float:
+def file_end_s(path: Path) -> float:
     """NaN if the file's certificates cannot be read here, although OpenSSL could read them."""
     try:
         chain = x509.load_pem_x509_certificates(path.read_bytes())
