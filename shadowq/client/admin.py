@@ -57,6 +57,9 @@ TIMEOUT_S: Final = 20.0
 HEALTH_TIMEOUT_S: Final = 5.0
 STREAM_SILENCE_S: Final = 30.0
 """A stream without data for this long is broken: managers send empty lines to keep it alive."""
+_HAS_EXPIRED: Final = 10
+"""OpenSSL's X509_V_ERR_CERT_HAS_EXPIRED."""
+RENEW: Final = "in a cluster of shadowq init, run shadowq init DIR --renew and DIR/deploy.sh"
 
 T = TypeVar("T")
 L = TypeVar("L", bound=Line)
@@ -457,6 +460,9 @@ class AdminClient:
                 raise _UnavailableError(url, reason, reason)
             yield response
         except (OSError, http.client.HTTPException, ProtocolError) as error:
+            if isinstance(error, ssl.SSLCertVerificationError) and error.verify_code == _HAS_EXPIRED:
+                reason = f"the certificate of {url}, or its CA, has expired: renew it; {RENEW}"
+                raise _UnavailableError(url, reason, reason) from error
             raise _UnavailableError(url, error or type(error).__name__) from error
         finally:
             connection.close()

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import argparse
 import ssl
+import time
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,9 +20,9 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from shadowq.admin.status import Health
-from shadowq.client.admin import AdminClient, ClusterError
+from shadowq.client.admin import RENEW, AdminClient, ClusterError
 from shadowq.client.roll_call import ANSWER_S
-from shadowq.net.certificates import client_tls
+from shadowq.net.certificates import client_tls, file_end_s
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.protocol.addresses import parse_address
 from shadowq.settings import variable, variable_name
@@ -165,9 +166,17 @@ class ChosenCluster:
             [f"{'https' if tls else 'http'}://{address}" for address in addresses],
             secret=self._secret(),
             tls=tls,
-            hint=f"start one, or correct {', '.join(used)}{self._tls_hint()}",
+            hint=self._expiry_hint() or f"start one, or correct {', '.join(used)}{self._tls_hint()}",
             secret_hint=f"correct {secret.source}" if secret else "name the managers' secret with --secret-file",
         )
+
+    def _expiry_hint(self) -> str:
+        """A manager does not say why it refuses our certificate."""
+        own = self.settings.get("tls_cert")
+        if own and file_end_s(Path(own.value)) < time.time():
+            again = "A colleague gets a new one from shadowq operators remove, and add --files"
+            return f"{own.value} ({own.source}) has expired: renew it; {RENEW}. {again}"
+        return ""
 
     def _tls_hint(self) -> str:
         """A manager that misses TLS or our certificate only closes the connection."""

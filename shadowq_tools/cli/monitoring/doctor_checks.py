@@ -16,6 +16,7 @@ from statistics import median_low
 from typing import Final
 
 from shadowq.admin.checkup import OVERLOADED
+from shadowq.client.admin import RENEW
 from shadowq.now import utc_text
 from shadowq.protocol.limits import DELIVERIES_MAX, WAITED_MAX
 from shadowq.protocol.link_reports import SILENT, SLOW_DISK, SLOW_LINK
@@ -88,6 +89,8 @@ def _silent_managers(look: Look) -> Iterator[Finding]:
         remedy = "Start it, or check its log. If it is permanently gone, remove its address from your context."
         if where in heard:
             remedy = "It still answers heartbeats, so it may only be busy: check its CPU and its links, and ask again."
+        if RENEW in why:
+            remedy = "Do it now: the other regions' certificates may be next."
         yield Finding("manager", where, f"this manager gives no report: {why}", remedy)
 
 
@@ -302,7 +305,7 @@ def _certificates(look: Look) -> Iterator[Finding]:
         for file, end_s in process["certificates"].items():
             if end_s - look.unix_s < CERTIFICATE_DAYS_MIN * DAY_S:
                 verb = "ended" if end_s < look.unix_s else "ends"
-                remedy = "Replace the file: the process reloads it without dropping connections."
+                remedy = f"Renew it; {RENEW}. The process reloads the file without dropping connections."
                 yield Finding("certificate", name, f"{file} {verb} at {utc_text(int(end_s) * 1000)}", remedy)
         if process["files_refused"]:
             problem = "a changed secret, certificate, keys or roles file is not valid, so nothing new in it is in use"
