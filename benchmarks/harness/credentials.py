@@ -21,8 +21,8 @@ class Credentials:
 
     def __init__(self, folder: Path, host: str = HOST) -> None:
         self.ca, self.certificate, self.key = folder / "ca.crt", folder / "host.crt", folder / "host.key"
-        self._authority = Authority(self.ca, days=1, renews=False)
-        self._authority.certify(self.certificate, host)
+        self._authority = Authority(self.ca, renews=False)
+        self._authority.certify(self.certificate, host, days=1)
         self.client_tls = client_tls(str(self.ca))
         self.signer = Address((), key="AKIABENCHMARK0000000", secret=secrets.token_hex(20))
         self.access_keys = folder / "keys.json"
@@ -39,7 +39,7 @@ class Credentials:
         """Returns these credentials with a certificate for another host, from the same authority."""
         other = copy.copy(self)
         other.certificate, other.key = self.ca.with_name(f"{host}.crt"), self.ca.with_name(f"{host}.key")
-        self._authority.certify(other.certificate, host)
+        self._authority.certify(other.certificate, host, days=1)
         return other
 
     def manager_settings(self, host: str = HOST) -> list[str]:

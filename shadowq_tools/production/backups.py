@@ -39,6 +39,15 @@ def read_credentials(file: Path) -> str:
     )
 
 
+def check_lasting(credentials: Path) -> None:
+    """Raises ConfigError, OSError."""
+    if re.search(r"^\s*aws_(session|security)_token\b", read_text(credentials), re.MULTILINE | re.IGNORECASE):
+        raise ConfigError(
+            f"{credentials} has a session token, and backups would stop when it expires: "
+            "give an access key without one, or leave out --s3-credentials and use the hosts' instance role"
+        )
+
+
 def write_backups(folder: Path, cluster: Cluster, host: str, credentials: str) -> None:
     """Call it after the host's etc/ is written. Raises OSError, TextFileError."""
     target, hosts = folder / "hosts" / host, list(cluster.hosts.values())

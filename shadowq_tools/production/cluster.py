@@ -10,8 +10,13 @@ import msgspec
 
 from shadowq.protocol.errors import ConfigError
 from shadowq.text.text_files import read_json
-from shadowq_tools.production.authority import AUTHORITY_DAYS
+from shadowq_tools.production.hosts import HOSTS_MAX
 
+DAYS_DEFAULT: Final = 3650
+DAYS_MAX: Final = 7300
+DAYS_APART: Final = 30
+"""Between the ends of two hosts' certificates: time to notice that one region has stopped, and to renew."""
+_FORMER_DAYS_DEFAULT: Final = 365
 PROCESSES_MAX: Final = 8
 """Every manager exchanges heartbeats with every other process, so their cost grows with the square of this."""
 _FIRST_PORTS: Final = {"manager": 9424, "node": 9524}
@@ -25,15 +30,17 @@ class Cluster(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The defaults are those of a directory that was made before the option existed.
 
     ``hosts``: by region. ``users``: by host, for ssh; "" leaves the choice to ssh's configuration, and a host that is
-    not listed has root. ``days``: how long new certificates last. ``processes``: the managers on each host, and the
-    nodes. ``backups``: their place. ``backups_stopped`` tells --no-backups from no choice at all.
+    not listed has root. ``days``: how long certificates last, until the next --renew. ``staggered``: whether those
+    of the hosts end apart. ``processes``: the managers on each host, and the nodes.
+    ``backups``: their place. ``backups_stopped`` tells --no-backups from no choice at all.
     ``place_region``: for ``shadowq backup run``.
     """
 
     hosts: dict[str, str] = {}
     wheel: str = ""
     extras: list[str] = []
-    days: int = 365
+    days: int = _FORMER_DAYS_DEFAULT
+    staggered: bool = False
     users: dict[str, str] = {}
     processes: int = 1
     console: bool = False
@@ -47,6 +54,10 @@ class Cluster(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         known = list(self.hosts.values())
         return self.users.get(host if host in known else self.hosts.get(region, known[0]), "root") if known else ""
 
+    def host_days(self, host: str) -> float:
+        """How long its certificates last. Even the shortest get over half of ``days``."""
+        return self.days - list(self.hosts.values()).index(host) * min(DAYS_APART, self.days / 2 / HOSTS_MAX)
+
     def ports(self, kind: str) -> dict[str, int]:
         """The link ports of a host's managers or nodes, by the name of their unit: manager, manager@2 and so on."""
         further = {f"{kind}@{number}": _FURTHER_PORTS[kind] + number for number in range(2, self.processes + 1)}
@@ -58,8 +69,8 @@ class Cluster(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def check_options(self) -> None:
         """Raises ConfigError."""
-        if not 0 < self.days <= AUTHORITY_DAYS:
-            raise ConfigError(f"--days: 1 to {AUTHORITY_DAYS} are allowed")
+        if not 0 < self.days <= DAYS_MAX:
+            raise ConfigError(f"--days: 1 to {DAYS_MAX} are allowed")
         if not 0 < self.processes <= PROCESSES_MAX:
             raise ConfigError(f"--processes: 1 to {PROCESSES_MAX} are allowed")
         if self.backups and not _PLACE.fullmatch(self.backups):
@@ -75,7 +86,9 @@ def read_cluster(folder: Path) -> Cluster:
     """Only a new cluster opens the console's and gRPC's ports unasked. Raises ConfigError, OSError, TextFileError."""
     file = folder / "cluster.json"
     if file.exists():
-        return read_json(file, Cluster)
+        cluster = read_json(file, Cluster)
+        has_chosen = cluster.staggered or cluster.days != _FORMER_DAYS_DEFAULT
+        return cluster if has_chosen else msgspec.structs.replace(cluster, days=DAYS_DEFAULT)
     if (folder / "cluster.env").exists():
         raise ConfigError(f"{file} is missing, and has the cluster's options: restore it from your copy")
-    return Cluster(console=True, grpc=True)
+    return Cluster(days=DAYS_DEFAULT, console=True, grpc=True)

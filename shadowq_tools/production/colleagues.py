@@ -1,10 +1,14 @@
-"""The files that a colleague needs to operate a cluster of ``shadowq init``."""
+"""The files that a colleague needs to operate a cluster of ``shadowq init``.
+
+Invariant: the certificate opens nothing without the token, so it needs no revocation.
+"""
 
 from __future__ import annotations
 
 import shlex
 from pathlib import Path
 
+from shadowq.net.certificates import OPERATORS_UNIT
 from shadowq.protocol.errors import ConfigError
 from shadowq.runtime.private_files import make_private_directory
 from shadowq.text.text_files import TextFileError
@@ -21,7 +25,7 @@ class Handover:
         if not (self._ca.is_file() and self._ca.with_suffix(".key").is_file()):
             raise ConfigError("--files needs the CA's key beside --tls-ca: use the context that shadowq init has made")
         try:
-            self._authority = Authority(self._ca, read_cluster(self._ca.parent).days, renews=True)
+            self._authority, self._days = Authority(self._ca, renews=True), read_cluster(self._ca.parent).days
             if folder.exists() and any(folder.iterdir()):
                 raise ConfigError(f"--files: {folder} is not empty: name a new directory")
             make_private_directory(folder)
@@ -32,8 +36,8 @@ class Handover:
         """Returns what to tell the colleague."""
         try:
             write(self._folder / "me.token", token + "\n")
+            end = self._authority.certify(self._folder / "me.crt", name, self._days, serves=False, unit=OPERATORS_UNIT)
             write(self._folder / "ca.crt", self._ca.read_bytes())
-            end = self._authority.certify(self._folder / "me.crt", name, serves=False)
         except OSError as error:
             raise ConfigError(f"--files: {error}: run shadowq operators remove {name}, and try again") from error
         context = shlex.quote(self._ca.absolute().parent.name.removeprefix("shadowq-"))

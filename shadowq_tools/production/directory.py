@@ -2,7 +2,8 @@
 
 Model: the top level has the sources: cluster.json, secrets, authorities, the wheel and the operator's own settings.
 Apart from their keys and certificates, the directories in hosts/ are derived from these on every run.
-Invariant: a secret is created only if no run has finished that needed it, and no host has been given one of that name.
+Invariants: a secret is created only if no run has finished that needed it, and no host has been given one of that name.
+The hosts' certificates are all from one run, so they end as far apart as ``Cluster.host_days`` says.
 """
 
 from __future__ import annotations
@@ -54,22 +55,20 @@ MONITORS: Final = 2
 def write_cluster(
     folder: Path, cluster: Cluster, package: Package | None, *, alerts: str, renew: bool, credentials: str
 ) -> datetime:
-    """Returns when the first certificate expires. Raises BackupError, ConfigError, OSError, TextFileError."""
+    """Returns when the first certificate expires, but for the console's.
+
+    Raises BackupError, ConfigError, OSError, TextFileError.
+    """
     check_settings_names(folder, cluster.hosts)
     settings = {host: host_settings(folder, cluster, region) for region, host in cluster.hosts.items()}
     _create_secrets(folder, cluster)
     _check_secrets(folder, cluster)
-    links, etcd = (Authority(folder / name, cluster.days, renews=renew) for name in AUTHORITIES)
-    ends = [links.certify(folder / "me.crt", "operator")]
-    ends.append(links.certify(folder / "monitoring/prometheus.crt", "prometheus"))
+    end = _write_certificates(folder, cluster, renew=renew)
     _write_monitoring(folder, cluster, alerts)
     if credentials:
         write(folder / backups.CREDENTIALS, credentials)
     for host, units in settings.items():
         etc = folder / "hosts" / host / "etc"
-        ends += [links.certify(etc / "host.crt", host), etcd.certify(etc / "etcd.crt", host)]
-        if cluster.console:
-            ends.append(links.certify(etc / "host-console.crt", host, days_max=BROWSER_DAYS_MAX))
         write(etc / "etcd.yaml", etcd_settings(cluster, host))
         for unit, values in units.items():
             write(etc / f"{unit}.toml", as_toml(values))
@@ -85,6 +84,20 @@ def write_cluster(
     write(folder / ".gitignore", "*\n")
     write(folder / "cluster.json", msgspec.json.format(msgspec.json.encode(cluster)) + b"\n")
     _write_deployer(folder, cluster, {host: units["manager"] for host, units in settings.items()})
+    return end
+
+
+def _write_certificates(folder: Path, cluster: Cluster, *, renew: bool) -> datetime:
+    places = {host: folder / "hosts" / host / "etc" for host in cluster.hosts.values()}
+    renew |= not all((etc / name).exists() for etc in places.values() for name in AUTHORITIES.values())
+    links, etcd = (Authority(folder / name, renews=renew) for name in AUTHORITIES)
+    clients = {"operator": "me.crt", "prometheus": "monitoring/prometheus.crt"}
+    ends = [links.certify(folder / file, name, cluster.days, serves=False) for name, file in clients.items()]
+    for host, etc in places.items():
+        days = cluster.host_days(host)
+        ends += [links.certify(etc / "host.crt", host, days), etcd.certify(etc / "etcd.crt", host, days)]
+        if cluster.console:
+            links.certify(etc / "host-console.crt", host, min(days, BROWSER_DAYS_MAX))
     return min(ends)
 
 

@@ -30,7 +30,16 @@ IMAGE = (
     "systemd,systemd-sysv,dbus,openssh-server,openssh-client,sudo,iproute2,ca-certificates,python3,procps,needrestart"
 )
 """What a cloud image has."""
-PACKAGES = ("etcd-server", "etcd-client", "python3-venv", "curl", "prometheus", "prometheus-alertmanager", "openssl")
+PACKAGES = (
+    "etcd-server",
+    "etcd-client",
+    "python3-venv",
+    "curl",
+    "prometheus",
+    "prometheus-alertmanager",
+    "openssl",
+    "faketime",
+)
 """What apt can install."""
 EXTRAS = ("sqs", "s3", "drill")
 PYTHON = Path(sys.base_prefix).resolve()

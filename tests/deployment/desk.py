@@ -22,13 +22,23 @@ from tests.deployment.load import parse_key, under_load
 FURNISH = """
 echo 'StrictHostKeyChecking accept-new' > /root/.ssh/config
 apt-get update
-DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get install --yes python3-venv curl openssl
+DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get install --yes python3-venv curl openssl faketime
 """
 ENTER = "cd ~/shadowq-live; source venv/bin/activate; umask 077"
 RELEASES = tomllib.loads((ROOT / "tests/releases.toml").read_text())["releases"]
 COMMITS = {release["version"]: release["commit"] for release in RELEASES}
 PROXIES = {"frankfurt": "1423", "paris": "2341", "london": "3142"}
 """The hosts that each prefers. The digits are its port, too."""
+
+
+def five_years_ago(script: str) -> str:
+    """Its runs of ``shadowq init`` see a clock that is five years behind, so to their files it is five years later.
+
+    The hosts' clocks cannot be moved instead: they share the kernel's, and etcd reads it past libfaketime.
+    """
+    script, count = re.subn(r"\S*shadowq init ", r"faketime --exclude-monotonic -f -1827d \g<0>", script)
+    assert count
+    return script
 
 
 class Desk:

@@ -1,7 +1,7 @@
 """The life of a cluster that release 0.4 has made: it is upgraded twice, grows, gets a new Debian, and is restored.
 
 Until the loss, clients use it through proxies: no call may fail, and every message is accounted for. The tests share
-the cluster, in order.
+the cluster, in order. From the first test until the loss, its certificates are five years old.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from contextlib import ExitStack
 import pytest
 
 from shadowq.version import VERSION
-from tests.deployment.desk import Desk, new_desk
+from tests.deployment.desk import Desk, five_years_ago, new_desk
 from tests.drills.disasters.site import blocks_of
 from tests.waiting import wait_for
 
@@ -85,12 +85,13 @@ def _backups(desk: Desk) -> int:
 
 def test_a_newer_init_takes_the_cluster_through_the_last_release(desk: Desk) -> None:
     install = PAGE["Upgrade"][0].splitlines()[0]
-    assert "a --package of 0.5.0 or newer" in desk.run(f"{install}\nshadowq init .; ./deploy.sh", status=1).stderr
+    first = five_years_ago(f"{install}\nshadowq init .; ./deploy.sh")
+    assert "a --package of 0.5.0 or newer" in desk.run(first, status=1).stderr
     desk.machine.run("rm -r ~/old")
     desk.old_guide("0.5.0")
     assert "decline them with --no-backups" in desk.run("shadowq init . --package ~/old", status=1).stderr
     ports = _open_ports(desk)
-    desk.run("shadowq init . --package ~/old --no-backups --renew; ./deploy.sh; shadowq upgrade --finish")
+    desk.run("shadowq init . --package ~/old --no-backups; ./deploy.sh; shadowq upgrade --finish")
     assert {release[:5] for release in desk.releases()} == {"0.5.0"}
     assert _open_ports(desk) == ports
 

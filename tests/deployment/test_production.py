@@ -3,6 +3,7 @@
 The page's commands run unchanged, in one shell, on a fourth machine that stands for the reader's computer. systemd,
 ssh, sudo, apt, pip, etcd and Prometheus are those of Debian 12 on the first host, and of Debian 13 on the others. None
 lets root in. The bucket is moto's. The tests share the cluster; the last one takes a region away.
+The directory is written five years ago, and only the console's certificates are renewed.
 """
 
 from __future__ import annotations
@@ -12,15 +13,17 @@ import json
 import re
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
 import pytest
+from cryptography import x509
 
 from shadowq.admin.storage import PLAIN
 from shadowq_tools.cli.program import build_parser
-from tests.deployment.desk import Desk, new_desk
+from tests.deployment.desk import Desk, five_years_ago, new_desk
 from tests.deployment.empty_machines import ROOT
 from tests.drills.disasters.site import blocks_of
 from tests.waiting import wait_for
@@ -46,6 +49,16 @@ print("paged by both")
 END
 """
 """What the reader does while a machine is away."""
+
+RENEW_THE_CONSOLE = """
+cd ~/shadowq-live
+venv/bin/shadowq doctor || :
+./on.sh q1.example.org 'until curl -s 127.0.0.1:9090/api/v1/alerts | grep -o "host-console.crt expires"; do
+  ((SECONDS < 300)) || exit 1; sleep 5; done'
+rm hosts/*/etc/host-console.crt
+venv/bin/shadowq init .
+./deploy.sh
+"""
 
 HOLD_APT = """
 import fcntl, os, time
@@ -190,7 +203,8 @@ def desk(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFactory) 
     with new_desk(pytestconfig, tmp_path_factory.mktemp("machines"), releases) as desk, _bucket(desk):
         desk.hosts[1].run(f"systemd-run python3 -c '{HOLD_APT}'")
         desk.hosts[2].run("ip addr add 10.0.9.9/8 dev eth0; ip route add 10.0.0.0/29 dev eth0 src 10.0.9.9")
-        desk.follow("".join(block + (WAIT_FOR_ALERTS if "systemctl stop" in block else "") for block in BLOCKS))
+        later = "".join(block + (WAIT_FOR_ALERTS if "systemctl stop" in block else "") for block in BLOCKS[1:])
+        desk.follow(five_years_ago(BLOCKS[0]) + RENEW_THE_CONSOLE + later)
         desk.machine.path("/root/shadowq-live/shop.py").write_text(SHOP_PROGRAM)
         desk.run("python shop.py")
         yield desk
@@ -217,12 +231,17 @@ def test_the_page_leads_to_a_watched_cluster_that_survives_a_machine(desk: Desk)
     seen = [
         "console: +https://q1.example.org:9924",
         "sent ",
+        "host-console.crt ended at [^\n]*\n[^\n]*shadowq init DIR --renew",
+        "host-console.crt expires",
         "nothing is wrong with 3 managers, 3 nodes",
         "it works",
         "exit status 3",
         "paged by both",
     ]
     assert re.search(".*".join(seen), desk.printed, re.S), desk.printed[-5000:]
+    for name in ("ca", "host", "etcd-ca", "etcd"):
+        certificate = x509.load_pem_x509_certificate(desk.hosts[0].path(f"/etc/shadowq/{name}.crt").read_bytes())
+        assert time.time() - certificate.not_valid_before_utc.timestamp() > 5 * 365 * 86_400
     desk.hosts[1].run("grep -r 'it works' /var/lib/shadowq/node", status=1)
     desk.hosts[0].run("journalctl -u shadowq-etcd | grep -c 'became pre-candidate'")
     disasters = blocks_of("disasters.md")
@@ -405,6 +424,20 @@ def test_roles_hold_and_the_log_says_who_did_what(desk: Desk) -> None:
         "operator ann is refused: /admin/drain?name=paris",
     ):
         assert line in journal
+
+
+@pytest.mark.long
+def test_a_removed_operators_files_open_nothing(desk: Desk) -> None:
+    def statuses() -> list[str]:
+        places = "9424/{admin/status,metrics,healthz} 9524/{identity,metrics,healthz} 2379/version 2380/version"
+        curl = "curl -sk -o /dev/null -w '%{http_code} ' --cert eve/me.crt --key eve/me.key"
+        token = '-H "Authorization: Bearer $(cat eve/me.token)"'
+        return desk.run(f"for at in {places}; do {curl} {token} https://q1.example.org:$at || :; done").stdout.split()
+
+    desk.run("shadowq operators add eve --role administer --files eve")
+    assert statuses() == ["200"] * 3 + ["401"] * 3 + ["000"] * 2
+    desk.run("shadowq operators remove eve")
+    assert statuses() == ["401"] * 6 + ["000"] * 2
 
 
 @pytest.mark.long

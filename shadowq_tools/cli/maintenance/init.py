@@ -11,11 +11,12 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from shadowq.protocol.errors import ConfigError
+from shadowq.text.terminal import notify
 from shadowq.text.text_files import TextFileError, suggestion
 from shadowq_tools.cli.arguments import add_command, positive_number, print_result
 from shadowq_tools.cli.context_file import Context, load_contexts, save_contexts
-from shadowq_tools.production.backups import CREDENTIALS, read_credentials
-from shadowq_tools.production.cluster import Cluster, read_cluster
+from shadowq_tools.production.backups import CREDENTIALS, check_lasting, read_credentials
+from shadowq_tools.production.cluster import DAYS_DEFAULT, Cluster, read_cluster
 from shadowq_tools.production.directory import write_cluster
 from shadowq_tools.production.hosts import check_dns, check_hosts, parse_hosts
 from shadowq_tools.production.package import Package, load_package
@@ -49,7 +50,7 @@ def add_commands(commands: Any) -> None:
         text = f"serve {what} (default: on in a new cluster)"
         init.add_argument(f"--{name}", action=argparse.BooleanOptionalAction, help=text)
     init.add_argument("--renew", action="store_true", help="renew the certificates of hosts, operator and Prometheus")
-    text = f"lifetime of new certificates (default: {Cluster().days})"
+    text = f"lifetime of the certificates, until the next --renew (default: {DAYS_DEFAULT})"
     init.add_argument("--days", type=positive_number, metavar="N", help=text)
     init.add_argument("--no-dns-check", action="store_true", help="accept names that do not resolve on this machine")
     init.add_argument("--json", action="store_true", help="print the result as JSON")
@@ -63,20 +64,25 @@ def run_init(options: argparse.Namespace) -> int:
         raise ConfigError(f"the context {name} is another cluster's: remove it, or give the directory another name")
     try:
         _check_options(options, folder)
-        cluster, package = _plan(options, folder)
+        before = read_cluster(folder)
+        cluster, package = _plan(options, folder, before)
         kept = folder / CREDENTIALS
         credentials = (
             read_credentials(options.s3_credentials or kept) if options.s3_credentials or kept.exists() else ""
         )
-        expiry = write_cluster(
-            folder, cluster, package, alerts=options.alerts, renew=options.renew, credentials=credentials
-        ).date()
+        if options.s3_credentials:
+            check_lasting(options.s3_credentials)
+        renew = options.renew or not before.staggered or before.hosts != cluster.hosts or before.days != cluster.days
+        end = write_cluster(folder, cluster, package, alerts=options.alerts, renew=renew, credentials=credentials)
     except (OSError, TextFileError) as error:
         raise ConfigError(str(error)) from error
     contexts.named[name] = _context(folder, cluster, known)
     if not known:
         contexts.current = name
     save_contexts(contexts)
+    for host in sorted({*before.hosts.values()} - {*cluster.hosts.values()}):
+        notify(f'{host} keeps valid keys: erase its disks, or follow "Cut off an old host" in docs/init.md')
+    expiry = end.date()
     text = (
         f"{folder} has the files of {len(cluster.hosts)} hosts, and all secrets: keep a safe copy.\n"
         f"Certificates last until {expiry}. The cluster's context is {name}; commands work on {contexts.current}.\n"
@@ -96,8 +102,7 @@ def _check_options(options: argparse.Namespace, folder: Path) -> None:
         raise ConfigError("--alerts: give a webhook's URL, such as https://pager.example.org/alerts")
 
 
-def _plan(options: argparse.Namespace, folder: Path) -> tuple[Cluster, Package | None]:
-    before = read_cluster(folder)
+def _plan(options: argparse.Namespace, folder: Path, before: Cluster) -> tuple[Cluster, Package | None]:
     hosts, named = parse_hosts(options.hosts) if options.hosts else (before.hosts, {})
     users = {host: named.get(host, before.user(host, region)) for region, host in hosts.items()}
     check_hosts(hosts, users, before.hosts)
@@ -110,7 +115,8 @@ def _plan(options: argparse.Namespace, folder: Path) -> tuple[Cluster, Package |
             raise ConfigError("--extras requires --package")
         if extra not in package.extras:
             raise ConfigError(f"--extras: {extra!r} is unknown: {suggestion(extra, package.extras)}")
-    given = {name: value for name in REMEMBERED if (value := getattr(options, name)) is not None}
+    given: dict[str, Any] = {"staggered": True, "days": DAYS_DEFAULT if options.renew else before.days}
+    given |= {name: value for name in REMEMBERED if (value := getattr(options, name)) is not None}
     given |= _backup_options(options, before)
     cluster = replace(before, hosts=hosts, users=users, wheel=package.name if package else "", extras=extras, **given)
     cluster.check_options()

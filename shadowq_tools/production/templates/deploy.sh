@@ -51,6 +51,7 @@ for host in "${!HOSTS[@]}"; do
   if [ "$state" = new ]; then new+=" $host"; else members+=" $host"; fi
 done
 
+run revive $members
 if [ -z "$members" ]; then run create $new; else run apply $new $members; fi
 run wait "${!HOSTS[@]}"
 run back-up "${!HOSTS[@]}"

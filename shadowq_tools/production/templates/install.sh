@@ -2,6 +2,7 @@
 # Installs this directory on its host. Run it as root, on one host at a time. Every step is safe to repeat.
 #
 #   check    names mistakes, changes nothing, and prints "new" or "member"
+#   revive   replaces certificates that have expired: until all hosts have valid ones, apply can restart nothing
 #   apply    installs, joins the cluster, and restarts what has changed, once the cluster can spare it
 #   create   like apply, but starts a new etcd if none answers. Only if every host is "new"
 #   wait     waits until the services of all hosts are ready
@@ -80,6 +81,12 @@ case ${1:-} in
     check_new_ports
     if is_member; then echo member; else echo new; fi
     ;;
+  revive)
+    step "replacing expired certificates" "check the free space in /etc"
+    for name in host.crt etcd.crt; do
+      [[ $(openssl x509 -checkend 0 -in $ETC/$name 2>&1) != *"will expire"* ]] || put shadowq 600 $ETC etc/$name
+    done
+    ;;
   create | apply)
     check_host
     install_programs
@@ -102,5 +109,5 @@ case ${1:-} in
     start_upkeep
     ;;
   back-up) back_up ;;
-  *) step "starting" ""; fail "usage: install.sh check|apply|create|wait|back-up" ;;
+  *) step "starting" ""; fail "usage: install.sh check|revive|apply|create|wait|back-up" ;;
 esac

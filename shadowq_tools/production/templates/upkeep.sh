@@ -20,8 +20,9 @@ install_monitoring() {
   (cd monitoring && promtool check config prometheus.yml && amtool check-config alertmanager.yml) >monitoring.log 2>&1 ||
     { cat monitoring.log >&2; false; }
   install --compare --backup=numbered -o prometheus -m 600 monitoring/* /etc/prometheus
-  echo 'ARGS=--web.listen-address=127.0.0.1:9090' >/etc/default/prometheus
-  echo 'ARGS="--web.listen-address=127.0.0.1:9093 --cluster.listen-address="' >/etc/default/prometheus-alertmanager
+  echo 'ARGS=--web.listen-address=127.0.0.1:9090' >prometheus
+  echo 'ARGS="--web.listen-address=127.0.0.1:9093 --cluster.listen-address="' >prometheus-alertmanager
+  install --compare --backup=numbered -m 644 prometheus prometheus-alertmanager /etc/default
   systemctl --quiet enable prometheus prometheus-alertmanager
   systemctl restart prometheus prometheus-alertmanager
   echo "$digest" >$APPLIED/monitoring

@@ -21,7 +21,7 @@ KEYS = {"A": "a" * 40, "B": "b" * 40, "#": "# the key of the live cluster, made 
 def _host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     for authority, certificate in host_checks.AUTHORITIES.items():
-        Authority(Path("etc", authority), 1, renews=False).certify(Path("etc", certificate), "q1")
+        Authority(Path("etc", authority), renews=False).certify(Path("etc", certificate), "q1", 1)
 
 
 @pytest.fixture
@@ -81,14 +81,14 @@ def test_a_file_that_a_setting_names_must_exist(verdict, place: str) -> None:
 @pytest.mark.parametrize(("ca", "certificate"), host_checks.AUTHORITIES.items())
 def test_a_host_takes_only_certificates_that_it_trusts(verdict, ca: str, certificate: str) -> None:
     installed = Path("installed", ca)
-    Authority(installed, 1, renews=False)
+    Authority(installed, renews=False)
     assert f"installed/{ca} does not trust the new {certificate}" in verdict()
     write(installed, installed.read_bytes() + Path("etc", ca).read_bytes())
     assert verdict() == "accepted"
 
 
 def test_an_expired_certificate_is_refused(verdict) -> None:
-    Authority(Path("etc/ca.crt"), 0, renews=True).certify(Path("etc/host.crt"), "q1")
+    Authority(Path("etc/ca.crt"), renews=True).certify(Path("etc/host.crt"), "q1", 0)
     assert "run shadowq init --renew" in verdict()
 
 
