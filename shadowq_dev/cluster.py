@@ -46,6 +46,7 @@ from shadowq.protocol.versions import NEWEST
 from shadowq.runtime.clock import Clock
 from shadowq.version import VERSION
 from shadowq_dev.declared_queues import create_declared, joined
+from shadowq_dev.declared_topics import create_topics
 from shadowq_dev.local_links import LocalLinks
 from shadowq_dev.queues import Browser, Queues
 from shadowq_dev.settings import Settings
@@ -93,7 +94,7 @@ class Cluster:
         self._tasks: list[asyncio.Task[None]] = []
 
     async def start(self) -> None:
-        """Returns once the declared queues exist. Raises ConfigError if they cannot."""
+        """Returns once the declared queues and topics exist. Raises ConfigError if they cannot."""
         config = self.node.core.config
         incarnation = self._storage.store.identity.incarnation
         node = NodeRecord(node=NODE, region=config.region, address=NODE, incarnation=incarnation)
@@ -105,7 +106,11 @@ class Cluster:
         await self._links.connected.wait()
         work = (run_redrives(self.queues), finish_deletions(self.queues), run_replays(self.queues, _OwnLogs(self.node)))
         self._tasks = [asyncio.create_task(one) for one in (*work, self.queues.consumers.keep_tidy(()))]
+        await self._create_declared()
+
+    async def _create_declared(self) -> None:
         await create_declared(self.queues, self._settings.queues)
+        await create_topics(self.sqs, self.queues, self._settings.queues)
 
     def _log(self, event: Event) -> None:
         """Queues may ask for shadows that they cannot have here. That is no news."""
@@ -123,7 +128,7 @@ class Cluster:
         for queue in sorted(found, key=lambda queue: not is_topic(queue.name)):
             with contextlib.suppress(NoSuchQueueError):  # a client has just deleted it
                 await self.queues.delete_queue(queue, INTERNAL)
-        await create_declared(self.queues, self._settings.queues)
+        await self._create_declared()
 
     async def stop(self) -> None:
         for task in self._tasks:

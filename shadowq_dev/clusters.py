@@ -13,10 +13,11 @@ from typing import Final
 from shadowq.now import Now
 from shadowq.protocol.errors import ConfigError
 from shadowq.protocol.limits import OPERATION_HOLD_MS
+from shadowq.protocol.topics import is_topic
 from shadowq.runtime.clock import Clock
 from shadowq_dev.account_region import Home
 from shadowq_dev.cluster import Cluster
-from shadowq_dev.declared_queues import DeclaredQueues, joined
+from shadowq_dev.declared_queues import DeclaredQueue, DeclaredQueues, joined
 from shadowq_dev.settings import Settings
 from shadowq_dev.storage import directory_of, stored_homes
 
@@ -90,13 +91,19 @@ class Clusters:
         if data is not None and settings.separate_regions:
             data = directory_of(home, data)
         own = replace(settings, account_id=home.account, arn_region=home.region, queues=queues, data=data)
-        cluster = Cluster(own, self._clock, self._on_fatal)
+        if data is not None and any(is_topic(one.name) for one in queues):  # so that a wrong topic changes no data
+            trial = tuple(one if is_topic(one.name) else DeclaredQueue(one.name, {}, {}) for one in queues)
+            await (await self._started(replace(own, queues=trial, data=None))).stop()
+        self._clusters[home] = await self._started(own)
+        return self._clusters[home]
+
+    async def _started(self, settings: Settings) -> Cluster:
+        cluster = Cluster(settings, self._clock, self._on_fatal)
         try:
             await cluster.start()
         except BaseException:  # also if the client has hung up
             await cluster.stop()
             raise
-        self._clusters[home] = cluster
         return cluster
 
     async def advance(self, milliseconds: int) -> None:

@@ -6,7 +6,7 @@ import json
 import logging
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import chain
 from typing import Self
 
@@ -14,6 +14,7 @@ from distribution_manager.access.principals import INTERNAL
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.service.queue_service import QueueService
 from shadowq.protocol.errors import ConfigError, RejectedError
+from shadowq.protocol.topics import is_topic
 from shadowq.text.quoting import excerpt
 from shadowq_dev.account_region import Home
 
@@ -26,6 +27,7 @@ class DeclaredQueue:
 
     ``home``: its account and region. None: where clients are that name none.
     ``lenient``: an attribute or a tag that SQS refuses is left out, with a warning. ElasticMQ allows more than SQS.
+    A topic is a queue whose name has TOPIC_PREFIX. ``subscriptions``: their attributes, by queue. ``file``: for errors.
     """
 
     name: str
@@ -34,6 +36,8 @@ class DeclaredQueue:
     redrive: tuple[str, str] | None = None
     home: Home | None = None
     lenient: bool = False
+    subscriptions: dict[str, dict[str, str]] = field(default_factory=dict)
+    file: str = field(default="", compare=False)
 
 
 class DeclaredQueues(tuple[DeclaredQueue, ...]):
@@ -70,17 +74,32 @@ def joined(*files: tuple[DeclaredQueue, ...]) -> DeclaredQueues:
 
 
 async def create_declared(queues: QueueService, declared: tuple[DeclaredQueue, ...]) -> None:
-    """Creates the queues, or changes those that exist. Raises ConfigError."""
-    created = [(one, await _created(queues, one)) for one in declared]
+    """Creates the queues, but no topics, or changes those that differ. Raises ConfigError."""
+    created = [(one, await _created(queues, one)) for one in declared if not is_topic(one.name)]
     for one, queue in created:  # later than the first step, since dead-letter queues must exist
         attributes = one.attributes | _redrive_policy(queues, one)
-        with _named(one):
+        if one.tags.items() <= queue.tags.items() and await _has(queues, queue, attributes):
+            continue
+        with named(one):
             try:
                 await queues.change_queue(queue, INTERNAL, attributes, one.tags)
             except RejectedError:
                 if not one.lenient:
                     raise
                 await _set_what_is_allowed(queues, one, attributes)
+
+
+async def _has(queues: QueueService, queue: QueueMetadata, attributes: dict[str, str]) -> bool:
+    """Creating a queue that exists succeeds only if no attribute differs. That overlooks "", which removes one."""
+    try:
+        await queues.create_queue(queue.name, _fifo(queue.name) | attributes, {})
+    except RejectedError:
+        return False
+    return all(value or name not in queue.attributes for name, value in attributes.items())
+
+
+def _fifo(name: str) -> dict[str, str]:
+    return {"FifoQueue": "true"} if name.endswith(".fifo") else {}
 
 
 async def _set_what_is_allowed(queues: QueueService, declared: DeclaredQueue, attributes: dict[str, str]) -> None:
@@ -94,9 +113,8 @@ async def _set_what_is_allowed(queues: QueueService, declared: DeclaredQueue, at
 
 
 async def _created(queues: QueueService, declared: DeclaredQueue) -> QueueMetadata:
-    with _named(declared):
-        fifo = {"FifoQueue": "true"} if declared.name.endswith(".fifo") else {}
-        return await queues.find_queue(declared.name) or await queues.create_queue(declared.name, fifo, {})
+    with named(declared):
+        return await queues.find_queue(declared.name) or await queues.create_queue(declared.name, _fifo(declared.name), {})
 
 
 def _redrive_policy(queues: QueueService, declared: DeclaredQueue) -> dict[str, str]:
@@ -108,9 +126,10 @@ def _redrive_policy(queues: QueueService, declared: DeclaredQueue) -> dict[str, 
 
 
 @contextmanager
-def _named(declared: DeclaredQueue) -> Iterator[None]:
-    """Turns what the queue service refuses into a ConfigError that names the queue."""
+def named(declared: DeclaredQueue, part: str = "") -> Iterator[None]:
+    """Turns what is refused into a ConfigError that names the file and the queue."""
     try:
         yield
     except RejectedError as error:
-        raise ConfigError(f"queues: {declared.name}: {error}") from error
+        place = filter(None, ("queues", declared.file, declared.name, part))
+        raise ConfigError(f"{': '.join(place)}: {error}") from error

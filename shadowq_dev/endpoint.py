@@ -5,7 +5,7 @@
   So has ``/_aws/sqs/messages/REGION/ACCOUNT/NAME``. LocalStack has both pages, too. An SQS client with the first one as
   its endpoint only looks when it receives. See messages_page.py.
 - ``POST /_shadowq/advance?seconds=...`` makes time pass at once.
-- ``POST /_shadowq/reset`` deletes all queues and topics, and makes the declared queues again.
+- ``POST /_shadowq/reset`` deletes all queues and topics, and makes the declared ones again.
 - Tests also use LocalStack's ``/_localstack/health`` and ``/_localstack/state/reset``, and moto's ``/moto-api/reset``.
 """
 

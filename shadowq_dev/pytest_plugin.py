@@ -22,7 +22,7 @@ REDIRECT = "shadowq_redirect"
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addini(QUEUES, "files with queues to create for each test that uses the shadowq fixture", type="paths")
+    parser.addini(QUEUES, "files with queues and topics to create for each test with the shadowq fixture", type="paths")
     parser.addini(SEPARATE_REGIONS, "isolate queues by region and account", type="bool")
     parser.addini(REDIRECT, "also redirect clients with an explicit endpoint to the fixture", "bool", default=True)
 

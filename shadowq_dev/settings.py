@@ -42,7 +42,7 @@ class Settings:
     queues: tuple[DeclaredQueue, ...] = field(
         default=(),
         metadata=about(
-            "file with queues to create at startup: TOML, or ElasticMQ's .conf (default: none)",
+            "file with queues and topics to create at startup: TOML, or ElasticMQ's .conf (default: none)",
             lambda text: read_queue_file(Path(text)),
         ),
     )

@@ -107,7 +107,7 @@ class ShadowQ:
         self._run(self._server.clusters.advance(round(seconds * 1000)))
 
     def reset(self) -> None:
-        """Deletes all queues and topics, and recreates the declared queues."""
+        """Deletes all queues and topics, and recreates the declared ones."""
         self._run(self._server.clusters.reset())
 
     def stop(self) -> None:
