@@ -114,7 +114,9 @@ async def _set_what_is_allowed(queues: QueueService, declared: DeclaredQueue, at
 
 async def _created(queues: QueueService, declared: DeclaredQueue) -> QueueMetadata:
     with named(declared):
-        return await queues.find_queue(declared.name) or await queues.create_queue(declared.name, _fifo(declared.name), {})
+        return await queues.find_queue(declared.name) or await queues.create_queue(
+            declared.name, _fifo(declared.name), {}
+        )
 
 
 def _redrive_policy(queues: QueueService, declared: DeclaredQueue) -> dict[str, str]:

@@ -14,7 +14,10 @@ import threading
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
+from contextlib import closing, suppress
 from functools import partial
+from http.client import HTTPSConnection
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -23,9 +26,11 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from shadowq.net.certificates import client_tls
+from shadowq.net.certificates import client_tls, server_tls
 from shadowq.net.cluster_secret import ClusterSecret
+from shadowq_tools import cli
 from shadowq_tools.local_cluster.ports import free_run
+from shadowq_tools.production.authority import Authority
 from tests.backups import Place, shadowq
 from tests.certificates import certify, make_authority
 from tests.etcd_server import EmbeddedEtcd
@@ -207,6 +212,46 @@ def test_nodes_and_managers_require_a_certificate_and_the_secret(cluster: Cluste
         assert ask(port, "https", known, "a-wrong-secret-of-some-length") == 401
         # 400: the secret is accepted, but the request does not ask for a WebSocket
         assert ask(port, "https", known, (files / "secret").read_text()) == 400
+
+
+def test_a_removed_operators_certificate_opens_no_page(cluster: Cluster, files: Path, tmp_path: Path) -> None:
+    def statuses(certificate: Path, secret: str = "") -> list[int]:
+        tls = client_tls(str(files / "ca.pem"), str(certificate), str(certificate.with_suffix(".key")))
+        found = []
+        for port, page in product((cluster.link_port, cluster.node_port), ("/metrics", "/healthz", "/readyz")):
+            with closing(HTTPSConnection("127.0.0.1", port, timeout=WAIT_S, context=tls)) as connection:
+                connection.request("GET", page, headers=ClusterSecret(secret).headers if secret else {})
+                found.append(connection.getresponse().status)
+        return found
+
+    test_a_message_goes_from_client_to_node_over_tls(cluster)
+    tls = ("--tls-ca", files / "ca.pem", "--tls-cert", files / "manager.pem", "--tls-key", files / "manager.key")
+    managers = ("--manager", f"127.0.0.1:{cluster.link_port}", *tls, "--secret-file", files / "secret")
+    added = shadowq("operators", "add", "eve", "--files", tmp_path, *managers)
+    eve, token = Path(added["files"], "me.crt"), (tmp_path / "me.token").read_text().strip()
+    until(lambda: statuses(files / "manager.pem") == [200] * 6)
+    assert statuses(eve, token) == [200] * 3 + [401] * 3
+    shadowq("operators", "remove", "eve", *managers)
+    assert statuses(eve, token) == statuses(eve) == [401] * 6
+
+
+def test_doctor_names_the_remedy_for_a_managers_expired_certificate(tmp_path: Path, capsys) -> None:
+    def serve() -> None:
+        with suppress(OSError):
+            while True:
+                with listener.accept()[0] as connection, suppress(ssl.SSLError, ConnectionError):
+                    tls.wrap_socket(connection, server_side=True).close()
+
+    Authority(tmp_path / "ca.crt", renews=False).certify(tmp_path / "host.crt", "127.0.0.1", -0.001)
+    tls = server_tls(str(tmp_path / "host.crt"), str(tmp_path / "host.key"))
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        threading.Thread(target=serve, daemon=True).start()
+        place = f"--manager=127.0.0.1:{listener.getsockname()[1]}"
+        assert cli.main(["doctor", place, f"--tls-ca={tmp_path / 'ca.crt'}", "--connect-timeout-s=30"]) == 1
+        listener.shutdown(socket.SHUT_RDWR)
+    assert (
+        "has expired: renew it; in a cluster of shadowq init, run shadowq init DIR --renew" in capsys.readouterr().err
+    )
 
 
 def log(cluster: Cluster, files: Path, **options: Path) -> subprocess.CompletedProcess[str]:

@@ -9,6 +9,8 @@ import socket
 import subprocess
 import tomllib
 import zipfile
+from datetime import UTC, datetime, timedelta
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -18,6 +20,7 @@ from cryptography import x509
 from shadowq.protocol.errors import ConfigError
 from shadowq_tools import cli
 from shadowq_tools.cli.context_file import load_contexts
+from shadowq_tools.production import authority
 from shadowq_tools.production.colleagues import Handover
 
 HOSTS = ["a=q1.test", "b=q2.test", "c=10.0.0.3"]
@@ -68,9 +71,9 @@ def wheel(version: str) -> str:
 def test_later_runs_change_only_what_they_are_asked_to() -> None:
     init(*HOSTS, "--package", wheel("1"), "--extras=s3", "--alerts=http://pager.test", "--days=30")
     assert init() == set()
-    assert init("--renew") == {"host.crt", "host-console.crt", "etcd.crt", "me.crt", "prometheus.crt"}
+    assert init("--renew", "--days=30") == {"host.crt", "host-console.crt", "etcd.crt", "me.crt", "prometheus.crt"}
     changed = init("d=q4.test", "e=q5.test", *HOSTS)
-    assert {Path(name).suffix for name in changed} == {".toml", ".yaml", ".yml", ".env", ".json"}
+    assert {Path(name).suffix for name in changed} == {".toml", ".yaml", ".yml", ".env", ".json", ".crt"}
     assert {place.parent.name for place in LIVE.glob("hosts/*/monitoring")} == {"q1.test", "q2.test"}
     init("--package", wheel("2"))
     assert [file.name for file in FIRST.glob("*.whl")] == [wheel("2")]
@@ -275,6 +278,77 @@ def test_browsers_get_a_certificate_that_safari_accepts() -> None:
         x509.load_pem_x509_certificate((FIRST / f"etc/{n}.crt").read_bytes()) for n in ("host", "host-console")
     )
     assert [(one.not_valid_after_utc - one.not_valid_before_utc).days for one in (host, console)] == [3000, 824]
+
+
+def ends(name: str = "host.crt") -> list[datetime]:
+    """Of the present hosts' certificates, in their order."""
+    hosts = json.loads((LIVE / "cluster.json").read_text())["hosts"].values()
+    found = (x509.load_pem_x509_certificate((LIVE / "hosts" / host / "etc" / name).read_bytes()) for host in hosts)
+    return [one.not_valid_after_utc for one in found]
+
+
+def days_left(name: str = "host.crt") -> list[int]:
+    return [round((end - datetime.now(UTC)) / timedelta(1)) for end in ends(name)]
+
+
+def is_valid_in(years: int, ca: Path, certificate: Path) -> bool:
+    then = datetime.now(UTC) + timedelta(366 * years)
+    command = ["openssl", "verify", "-x509_strict", "-attime", str(int(then.timestamp())), "-CAfile", ca, certificate]
+    return subprocess.call(command) == 0
+
+
+@pytest.mark.medium
+def test_only_the_consoles_certificate_ends_within_five_years() -> None:
+    init(*HOSTS, "--backups=/mnt/backups", "--alerts=http://pager.test")
+    Handover(LIVE / "ann", str(LIVE / "ca.crt")).write("ann", "token", "q1.test:9424")
+    issued = {file: LIVE / ("etcd-ca.crt" if "etcd" in file.name else "ca.crt") for file in LIVE.rglob("*.crt")}
+    assert {file.name for file, ca in issued.items() if not is_valid_in(5, ca, file)} == {"host-console.crt"}
+    assert days_left() == days_left("etcd.crt") == [3650, 3620, 3590]
+    assert ends("ca.crt")[0].year == ends("etcd-ca.crt")[0].year == 9999
+
+
+def test_regions_end_apart_after_a_change_of_hosts_and_with_few_days(capsys) -> None:
+    init(*HOSTS)
+    init("d=q4.test", *HOSTS)
+    assert days_left() == [3650, 3620, 3590, 3560]
+    assert not capsys.readouterr().err
+    init("d=q5.test", *HOSTS, "--days=1")
+    assert re.search('q4.test keeps valid keys.*"Cut off an old host"', capsys.readouterr().err)
+    assert all(earlier - later > timedelta(hours=1) for earlier, later in pairwise(ends()))
+    assert init() == set()
+    init("--renew")
+    assert days_left() == [3650, 3620, 3590, 3560]
+
+
+@pytest.mark.parametrize(("chosen", "days"), [(365, [3650, 3620, 3590]), (7300, [7300, 7270, 7240])])
+def test_an_older_directory_is_renewed_once_and_its_authorities_outlast_that(chosen, days, monkeypatch) -> None:
+    with monkeypatch.context() as earlier:
+        earlier.setattr(authority, "NO_END", datetime.now(UTC) + timedelta(1000))
+        init(*HOSTS, "--days=365")
+    shutil.copy(LIVE / "ca.crt", "of-a-client.crt")
+    as_of_release_0_4()
+    (LIVE / "cluster.json").write_text((LIVE / "cluster.json").read_text().replace("365", str(chosen)))
+    assert not [name for name in init() if name.endswith(".key")]
+    assert days_left() == days_left("etcd.crt") == days
+    assert is_valid_in(5, FIRST / "etc/ca.crt", FIRST / "etc/host.crt")
+    assert is_valid_in(5, FIRST / "etc/etcd-ca.crt", FIRST / "etc/etcd.crt")
+    assert is_valid_in(0, Path("of-a-client.crt"), FIRST / "etc/host.crt")
+    assert init() == set()
+
+
+def test_credentials_that_expire_are_refused(capsys) -> None:
+    Path("mine").write_text("[default]\naws_access_key_id = ASIA\naws_session_token = abc")
+    assert "has a session token" in refusal(capsys, *HOSTS, "--backups=s3://bucket", "--s3-credentials=mine")
+
+
+def test_an_expired_certificate_of_the_operator_is_named_with_its_remedy(capsys) -> None:
+    init(*HOSTS)
+    authority.Authority(LIVE / "ca.crt", renews=True).certify(LIVE / "me.crt", "operator", -0.001)
+    tls = [f"--tls-{kind}={LIVE / name}" for kind, name in (("ca", "ca.crt"), ("cert", "me.crt"), ("key", "me.key"))]
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        assert cli.main(["doctor", f"--manager=127.0.0.1:{closed.getsockname()[1]}", *tls]) == 1
+    assert re.search(r"me.crt \(--tls-cert\) has expired: .* shadowq init DIR --renew", capsys.readouterr().err)
 
 
 def test_further_processes_change_no_running_one_and_share_only_what_they_can(capsys) -> None:
