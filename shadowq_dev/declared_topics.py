@@ -67,7 +67,7 @@ def _entries(attributes: Mapping[str, str]) -> dict[str, str]:
 
 
 def _numbered(prefix: str, key: str, value: str, items: Mapping[str, str]) -> dict[str, str]:
-    form = {}
+    form: dict[str, str] = {}
     for number, (name, text) in enumerate(items.items(), 1):
         form |= {f"{prefix}.{number}.{key}": name, f"{prefix}.{number}.{value}": text}
     return form
