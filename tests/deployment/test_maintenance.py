@@ -111,6 +111,7 @@ def test_a_setting_that_stops_a_manager_reaches_one_host_and_is_undone(desk: Des
     for host in ("q4.example.org", "q2.example.org"):
         install = f"scp -r hosts/{host} {host}:bad; ssh {host} WAIT_S=1 bash bad/install.sh apply"
         assert "the manager on q4.example.org is not ready" in desk.run(install, status=1).stderr
+    desk.hosts[1].run("grep keys-file /etc/shadowq/manager.toml", status=1)
     desk.run("curl -fs --cacert ca.crt https://q2.example.org:9324/readyz; rm manager.toml")
     desk.run(*PAGE["Change settings"])
     desk.run("for host in q{2,3,4}.example.org; do : < /dev/tcp/$host/9824; done")

@@ -92,6 +92,7 @@ case ${1:-} in
     install_programs
     check_files "$RELEASE" needed
     check_rollback
+    [ "$1" = create ] || wait_for_others
     use_release
     install_files
     install_backups

@@ -32,17 +32,29 @@ startup_inputs() {
   cat "shadowq-${1/@*/@}.service"
   case $1 in
     etcd) sha256sum </usr/local/bin/etcd && grep -hv '^initial-cluster' etc/etcd.yaml etc/etcd-ca.crt ;;
-    manager*) realpath /opt/shadowq && cat /opt/shadowq/bin/python "etc/$1.toml" etc/encryption ;;
-    node*) realpath /opt/shadowq && cat /opt/shadowq/bin/python && grep -v '^join ' "etc/$1.toml" ;;
+    manager*) realpath "$RELEASE" && cat "$RELEASE/bin/python" "etc/$1.toml" etc/encryption ;;
+    node*) realpath "$RELEASE" && cat "$RELEASE/bin/python" && grep -v '^join ' "etc/$1.toml" ;;
   esac
+}
+
+runs_as_wanted() { grep -qsxF "$(startup_inputs "$1" | sha256sum)" "$APPLIED/$1"; }
+
+# Before any file changes: a release or setting that has stopped another host would stop this one at its next reboot.
+wait_for_others() {
+  local unit host
+  step "preparing a restart" "$READ_THE_LOG"
+  for unit in etcd manager node; do
+    listens "$HOST" "${PORT[$unit]}" && ! runs_as_wanted $unit || continue
+    for host in $HOSTS; do
+      [ "$host" = "$HOST" ] || wait_for "the other hosts, to restart the $unit" is_ready $unit "$host"
+    done
+  done
 }
 
 # start UNIT STEP. One that is down restarts without waiting: that is how a bad release or setting is undone.
 start() {
-  local digest
   step "starting the $1" "$READ_THE_LOG"
-  digest=$(startup_inputs "$1" | sha256sum)
-  if ! grep -qsxF "$digest" "$APPLIED/$1"; then
+  if ! runs_as_wanted "$1"; then
     rm -f "$APPLIED/$1"
     if [ "$2" = apply ] && listens "$HOST" "${PORT[$1]}"; then
       wait_for "a healthy cluster, to restart the $1 (if it is the broken one, stop it and deploy again)" can_spare "$1"
@@ -52,7 +64,7 @@ start() {
     else
       systemctl restart "shadowq-$1"
     fi
-    echo "$digest" >"$APPLIED/$1"
+    startup_inputs "$1" | sha256sum >"$APPLIED/$1"
   fi
   systemctl enable --now "shadowq-$1" --quiet
 }
