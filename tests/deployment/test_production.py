@@ -58,6 +58,7 @@ venv/bin/shadowq doctor || :
 rm hosts/*/etc/host-console.crt
 venv/bin/shadowq init .
 ./deploy.sh
+cd -
 """
 
 HOLD_APT = """
@@ -203,8 +204,9 @@ def desk(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFactory) 
     with new_desk(pytestconfig, tmp_path_factory.mktemp("machines"), releases) as desk, _bucket(desk):
         desk.hosts[1].run(f"systemd-run python3 -c '{HOLD_APT}'")
         desk.hosts[2].run("ip addr add 10.0.9.9/8 dev eth0; ip route add 10.0.0.0/29 dev eth0 src 10.0.9.9")
+        *first, send = BLOCKS[0].splitlines(keepends=True)
         later = "".join(block + (WAIT_FOR_ALERTS if "systemctl stop" in block else "") for block in BLOCKS[1:])
-        desk.follow(five_years_ago(BLOCKS[0]) + RENEW_THE_CONSOLE + later)
+        desk.follow(five_years_ago("".join(first)) + RENEW_THE_CONSOLE + send + later)
         desk.machine.path("/root/shadowq-live/shop.py").write_text(SHOP_PROGRAM)
         desk.run("python shop.py")
         yield desk
@@ -230,9 +232,9 @@ def test_the_tour_has_every_command() -> None:
 def test_the_page_leads_to_a_watched_cluster_that_survives_a_machine(desk: Desk) -> None:
     seen = [
         "console: +https://q1.example.org:9924",
-        "sent ",
         "host-console.crt ended at [^\n]*\n[^\n]*shadowq init DIR --renew",
         "host-console.crt expires",
+        "sent ",
         "nothing is wrong with 3 managers, 3 nodes",
         "it works",
         "exit status 3",

@@ -64,8 +64,9 @@ join_etcd() {
     if [ "$host" = "$HOST" ] || grep -qxF "$host" <<<"$hosts"; then peers+=,$host=https://$host:${PORT[etcd-peers]}; fi
   done
   sed -i "s|^initial-cluster: .*|initial-cluster: ${peers#,}|" $ETC/etcd.yaml
-  say "joining etcd. A machine that this one replaces keeps valid keys:" \
-    'erase its disks, or follow "Cut off an old host" in docs/init.md'
+  say "joining etcd"
+  [ "$1" = create ] ||
+    say 'a machine that this one replaces keeps valid keys: erase its disks, or follow "Cut off an old host" in docs/init.md'
   wait_for "etcd to accept this host" replace_lost_members "$via"
   systemctl start shadowq-etcd
   startup_inputs etcd | sha256sum >$APPLIED/etcd
