@@ -47,6 +47,7 @@ from shadowq.protocol.versions import NEWEST
 from shadowq.runtime.clock import Clock
 from shadowq.version import VERSION
 from shadowq_dev.declared_queues import create_declared, joined
+from shadowq_dev.declared_topics import create_topics
 from shadowq_dev.local_links import LocalLinks
 from shadowq_dev.queues import Browser, Queues
 from shadowq_dev.settings import Settings
@@ -94,7 +95,7 @@ class Cluster:
         self._tasks: list[asyncio.Task[None]] = []
 
     async def start(self) -> None:
-        """Returns once the declared queues exist. Raises ConfigError if they cannot."""
+        """Returns once the declared queues and topics exist. Raises ConfigError if they cannot."""
         config = self.node.core.config
         incarnation = self._storage.store.identity.incarnation
         node = NodeRecord(node=NODE, region=config.region, address=NODE, incarnation=incarnation)
@@ -107,7 +108,11 @@ class Cluster:
         work = (run_redrives(self.queues), finish_deletions(self.queues), run_replays(self.queues, _OwnLogs(self.node)))
         chores = (run_keepers(self.queues), self.queues.consumers.keep_tidy(()))
         self._tasks = [asyncio.create_task(one) for one in (*work, *chores)]
+        await self._create_declared()
+
+    async def _create_declared(self) -> None:
         await create_declared(self.queues, self._settings.queues)
+        await create_topics(self.sqs, self.queues, self._settings.queues)
 
     def _log(self, event: Event) -> None:
         """Queues may ask for shadows that they cannot have here. That is no news."""
@@ -125,7 +130,7 @@ class Cluster:
         for queue in sorted(found, key=lambda queue: not is_topic(queue.name)):
             with contextlib.suppress(NoSuchQueueError):  # a client has just deleted it
                 await self.queues.delete_queue(queue, INTERNAL)
-        await create_declared(self.queues, self._settings.queues)
+        await self._create_declared()
 
     async def stop(self) -> None:
         for task in self._tasks:
