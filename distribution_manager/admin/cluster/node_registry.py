@@ -180,7 +180,9 @@ class Nodes:
         changes: list[Put | Remove] = [Remove(node_key(node)), Remove(node_drain_key(node))]
         region = decode_record(NodeRecord, found.key, found.value).region
         others = [item.region for name, item in self._directory.nodes.items() if name != node]
-        if region not in [*others, *(item.region for item in self._directory.managers.values())]:
+        running = {self._core.config.manager, *self._core.env.links.managers}  # a dead one stays registered for a while
+        others += [item.region for name, item in self._directory.managers.items() if name in running]
+        if region not in others:
             changes.append(Remove(region_drain_key(region)))
         outcome = await transact_guarded(self._coordination, self._directory, Transaction([compare], changes))
         if not outcome.succeeded:

@@ -82,9 +82,9 @@ class Bench:
         self.directory = Directory()
         self.directory.managers["m"] = SimpleNamespace(region="r0")
         self.linked: dict[str, Any] = {}
-        links = SimpleNamespace(nodes=self.linked)
+        links = SimpleNamespace(nodes=self.linked, managers={})
         core = SimpleNamespace(directory=self.directory, env=SimpleNamespace(links=links))
-        core.env.directory = self.directory
+        core.env.directory, core.config = self.directory, SimpleNamespace(manager="m")
         core.upgrade = Upgrade(core.env)
         core.recoveries = Recoveries(core.env, core.upgrade)
         self.etcd = MemoryCoordination()
@@ -349,6 +349,7 @@ async def test_the_drain_of_a_region_ends_when_its_last_node_is_forgotten(bench:
     await bench.nodes.forget("n1")
     assert await bench.etcd.get(region_drain_key("r1")) is not None
     del bench.directory.nodes["n1"]
+    bench.directory.managers["just-killed"] = SimpleNamespace(region="r1")
     await bench.nodes.forget("n2")
     assert await bench.etcd.get(region_drain_key("r1")) is None
 
