@@ -113,7 +113,7 @@ class LogLine(Line, total=False):
     """``type``: first "log", then "operation" or "notice", at last "end" or "failed", with the ``next`` entry to ask
     for.
 
-    An operation has further fields, which depend on its kind.
+    An operation has further fields, which depend on its kind. ``source_queue``: from which messages arrive.
     """
 
     queue: str
@@ -131,6 +131,7 @@ class LogLine(Line, total=False):
     operation: str
     result: str
     reason: str
+    source_queue: str
 
 
 class ReplayLine(Line, total=False):

@@ -186,6 +186,8 @@ class LogApi(Handlers):
             for record in records(logged, fifo=queue.fifo, bodies=query.get("bodies") == "1"):
                 shown = history.part_of(record) if history else record
                 if shown and (record["seq"] > wanted.first or record["index"] > after_index):
+                    if source := self._core.directory.queues.get(str(shown.get("source")).partition("/")[0]):
+                        shown["source_queue"] = source.name
                     await out.write(cast("LogLine", shown))
             seq = logged.entry.seq
             if 0 < asked_last <= seq:
