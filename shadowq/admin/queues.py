@@ -50,6 +50,7 @@ class QueueSummary(TypedDict):
     trouble: NotRequired[Trouble | None]
     per_second: NotRequired[Rates]
     dead_letters: NotRequired[int | None]
+    shares_dead_letter_queue: NotRequired[bool]
     subscriptions: NotRequired[int]
     missing_subscribers: NotRequired[list[str]]
     denying_subscribers: NotRequired[list[str]]

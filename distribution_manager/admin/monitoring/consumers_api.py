@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
+from collections import Counter
 from collections.abc import Iterable
 from itertools import chain, zip_longest
 from typing import Final, get_args
@@ -58,7 +59,8 @@ class ConsumersApi(Handlers):
         self._next_search_s = 0.0
         self._paused: list[str] = []
         self._suspects: list[list[str]] = [[], []]
-        self._dead_letter_queues: set[str] = set()
+        self._dead_letter_queues = Counter[str]()
+        """How many queues send their dead letters to each."""
 
     @handles(routes.CONSUMERS)
     async def _consumers(self, call: Call[QueueQuery]) -> QueueConsumers:
@@ -90,6 +92,9 @@ class ConsumersApi(Handlers):
     async def flows(self, queues: list[QueueMetadata]) -> list[QueueFlow]:
         reports = await self._ask_all({"queues": ",".join(queue.name for queue in queues)})
         return [self._flow(queue, reports) for queue in queues]
+
+    def is_shared(self, dead_letter_queue: str) -> bool:
+        return self._dead_letter_queues[dead_letter_queue] > 1
 
     async def _ask_all(self, query: SignsQuery) -> dict[str, OwnSigns | None]:
         """Returns each manager's report, or None if it gave none. One that etcd lacks may have consumers, too."""
@@ -210,7 +215,7 @@ class ConsumersApi(Handlers):
 
     async def _search(self) -> None:
         queues, judge = list(self._core.directory.queues.values()), self._judge(math.inf)
-        targets = {dead_letter_queue(queue) async for queue in one_by_one(queues)}
+        targets = Counter([dead_letter_queue(queue) async for queue in one_by_one(queues)])
         paused, failing, waiting = list[str](), list[tuple[float, str]](), list[tuple[float, str]]()
         async for queue in one_by_one(queues):
             if pause_of(queue.attributes, judge.unix_ms):

@@ -62,7 +62,9 @@ class QueuesApi(Handlers):
         depths = {row["name"]: row["depth"] for row in rows}
         for row, flow in zip(rows, flows, strict=False):
             row["trouble"], row["per_second"] = flow["trouble"], flow["per_second"]
-            row["dead_letters"] = depths.get(row["dead_letter_queue"] or "")
+            if target := row["dead_letter_queue"]:
+                row["shares_dead_letter_queue"] = self._consumers.is_shared(target)
+            row["dead_letters"] = depths.get(target or "")
         return rows[: len(queues)]
 
     async def _rows(self, queues: list[QueueMetadata]) -> list[QueueSummary]:
