@@ -15,6 +15,7 @@ class MessagesQuery(TypedDict, total=False):
     """The filters ``body``, ``attributes`` (JSON: a list of values for each name) and ``cause`` need ``bodies=1``.
 
     ``cause``: the id of a group of ``/admin/messages/causes``, with the same ``by`` as there.
+    ``loosely``: ``body`` ignores case, JSON's escapes, and white space around its punctuation.
 
     ``cursor``: from the previous answer. A POST needs ``job``, a random string that makes it idempotent. ``to``: the
     target of a copy or move. ``rate``: an act takes at most so many messages per second.
@@ -27,6 +28,7 @@ class MessagesQuery(TypedDict, total=False):
     since_ms: Number
     until_ms: Annotated[int, msgspec.Meta(ge=1, le=1 << 62)]  # 0 would match every message
     body: str
+    loosely: bool
     attributes: str
     cause: Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{16}$")]
     by: AttributeName

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Annotated
 
 import msgspec
@@ -11,12 +12,14 @@ from shadowq.protocol.tasks import Failure, Phase
 from shadowq.protocol.value import Value
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
+_ESCAPE = re.compile(r"\\u([0-9a-fA-F]{4})")
 
 
 class Filter(Value, frozen=True):
     """A message has to match all that is given.
 
     ``body``: a part of it. ``attributes``: see ``Subscriber.match``. ``source``: the queue that dead-lettered it.
+    ``loosely``: the part and the body are compared as ``folded``. A node of an older release compares them exactly.
     """
 
     message_id: str = ""
@@ -27,6 +30,24 @@ class Filter(Value, frozen=True):
     until_unix_ms: Number = 0
     body: str = ""
     attributes: dict[str, list[str]] = {}
+    loosely: bool = False
+
+    def is_in(self, body: str) -> bool:
+        if self.body in body:
+            return True
+        part = folded(self.body) if self.loosely else ""
+        return bool(part) and part in folded(body)
+
+
+def folded(text: str) -> str:
+    """The text without what a reader overlooks: case, JSON's escapes, and white space around its punctuation."""
+    if "\\" in text:
+        text = _ESCAPE.sub(lambda found: chr(int(found[1], 16)), text).replace("\\", "")
+        text = text.encode("utf-16", "surrogatepass").decode("utf-16", "replace")  # joins the halves of an emoji
+    text = " ".join(text.casefold().split())
+    for mark in "{}[],:":
+        text = text.replace(f" {mark}", mark).replace(f"{mark} ", mark)
+    return text
 
 
 class Cursor(Value, frozen=True):

@@ -149,6 +149,7 @@ def _wanted(query: MessagesQuery) -> Wanted:
         phases = (Phase.DELAYED, Phase.BLOCKED, Phase.IN_FLIGHT)
     names = query.get("id", ""), query.get("group", ""), query.get("source", "")
     for_nodes = Filter(*names, phases, query.get("since_ms", 0), query.get("until_ms", 0), body, attributes)
+    for_nodes = replace(for_nodes, loosely=query.get("loosely", False))
     return Wanted(for_nodes, query.get("cause", ""), query.get("by", ""))
 
 

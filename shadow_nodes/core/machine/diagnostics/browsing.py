@@ -49,7 +49,7 @@ def browse(state: State, asked: Browse, now_ms: int) -> Browsed:
             blank = Content("", group_id=message.group_id)
             content = next(contents) if reads else blank
             read_bytes += content_bytes(content)
-            if wanted.body in content.body and has_attributes(content, wanted.attributes):
+            if wanted.is_in(content.body) and has_attributes(content, wanted.attributes):
                 phase, until_ms = _phase(message, now_ms)
                 shown = received(state, message, content if asked.contents else blank)
                 failed = failures.of(state, message) if asked.contents and isinstance(message, Task) else ()
