@@ -132,6 +132,14 @@ class DrainQuery(TypedDict):
     undo: NotRequired[str]
 
 
+class StuckQueues(TypedDict):
+    """``count`` queues cannot leave, for this ``reason``. ``queues`` names the first of them."""
+
+    reason: str
+    count: int
+    queues: list[str]
+
+
 class DrainState(TypedDict, total=False):
     """The lists name queues. ``safe``: it may be stopped. After ``undo=1`` there are only ``name`` and ``marked``.
 
@@ -151,6 +159,7 @@ class DrainState(TypedDict, total=False):
     copying: int
     unlisted: int
     earlier_drains: Sequence[str]
+    stuck: list[StuckQueues]
     drained: bool
     safe: bool
     evacuated: bool
