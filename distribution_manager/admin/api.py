@@ -99,6 +99,7 @@ class AdminApi(Handlers):
         """Adds the check of roles, our handlers, and those of ``more``."""
         app.middlewares.append(self._authorize)
         regions = RegionsApi(self._context, self._processes, self._metrics.verdicts)
+        app.cleanup_ctx.append(regions.watching)
         add_routes(app, self, self.operators, self._restored, regions, *more)
         for kind in (*_CLUSTER_HANDLERS, *_QUEUE_HANDLERS):
             add_routes(app, kind(self._context))

@@ -276,18 +276,47 @@ class PromotionRow(TypedDict):
     shard: NotRequired[int]
 
 
+class ProcessEvent(TypedDict):
+    """The node or manager became "up" or "unreachable"."""
+
+    at_ms: int
+    name: str
+    state: str
+
+
+class MoveEvent(TypedDict):
+    """So many primaries have moved to the region within half a minute, the last one at ``at_ms``."""
+
+    at_ms: int
+    region: str
+    count: int
+
+
 class ShardCounts(WithVerdicts, total=False):
+    """``promotions``: the newest of ``promotion_count``. ``without_quorum`` and ``verdicts`` count queues and topics,
+    and ``topic_states`` only topics.
+    """
+
     primaries: dict[str, int]
     shadows: dict[str, int]
     owned: dict[str, int]
     without_quorum: int
+    topic_states: dict[State, int]
     promotions: list[PromotionRow]
+    promotion_count: int
+    moves: list[MoveEvent]
 
 
 class Regions(Processes, ShardCounts, WithSaturations):
-    """``primaries`` and ``shadows`` count shards by node, and ``owned`` by manager."""
+    """``primaries`` and ``shadows`` count shards by node, and ``owned`` by manager.
+
+    ``events``: the newest that this manager has seen since ``watched_since_ms``. ``managers`` includes those that have
+    failed since then.
+    """
 
     answered_by: str
+    events: list[ProcessEvent]
+    watched_since_ms: int
     queue_count: int
     drains: list[DrainRow]
 

@@ -13,7 +13,8 @@ from typing import Final
 from distribution_manager.core.health.queue_availability import Judge
 from distribution_manager.core.manager import ManagerCore
 from shadowq.admin.status import Availability, VerdictRow
-from shadowq.protocol.verdicts import AVAILABLE, STATES, QueueVerdict
+from shadowq.protocol.topics import is_topic
+from shadowq.protocol.verdicts import AVAILABLE, STATES, QueueVerdict, State
 from shadowq.runtime.slices import in_slices
 
 QUEUES_NAMED_MAX: Final = 5
@@ -26,12 +27,14 @@ def shown_verdict(verdict: QueueVerdict) -> Availability:
 class Tally:
     def __init__(self) -> None:
         self.counts = Counter[QueueVerdict]()
+        self.topics = Counter[State]()
         self._names = defaultdict[QueueVerdict, list[str]](list)
 
     def add(self, names: list[str], judge: Judge) -> None:
         for name in names:
             if (verdict := judge.queue_named(name)) is not None:
                 self.counts[verdict] += 1
+                self.topics[verdict.state] += is_topic(name)
                 if self.counts[verdict] <= QUEUES_NAMED_MAX:
                     self._names[verdict].append(name)
 
