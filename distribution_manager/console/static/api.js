@@ -14,7 +14,7 @@ const origins = new Set([location.origin, ...(session?.consoles ?? [])]);
 const consoles = [...origins].map((origin) => ({ origin, left: new AbortController() }));
 export const answeringOrigin = () => consoles[0].origin;
 
-class Refused extends Error {}
+export class Refused extends Error {}
 class Unavailable extends Error {}
 
 export async function signIn(token) {

@@ -2,8 +2,10 @@
 // Model: the address after # names a page, and perhaps one thing on it.
 // Invariant: texts become text nodes, never markup. The content security policy refuses anything else.
 
-import { answeringOrigin, session, signIn, signOut } from "./api.js";
+import { answeringOrigin, may, session, signIn, signOut } from "./api.js";
 import { useCluster } from "./cluster.js";
+import { clock } from "./format.js";
+import { outdated } from "./live.js";
 import { Drill, Drills } from "./pages/drills.js";
 import { Trace } from "./pages/history.js";
 import { Keys } from "./pages/keys.js";
@@ -15,6 +17,8 @@ import { Regions } from "./pages/regions.js";
 import { Topic, Topics } from "./pages/topics.js";
 import { Overlays, closeDialog, useSubmit } from "./parts/dialogs.js";
 import { Badge, Field, Icon, Problem, TOPIC_PREFIX } from "./parts/elements.js";
+import { keepFocusNear } from "./parts/focus.js";
+import { Notices } from "./parts/notices.js";
 import {
   ArrowLeftRight, Globe, KeyRound, Layers, LogOut, Search, Send, Server, ShieldCheck, SunMoon, html, render,
   useErrorBoundary, useLayoutEffect, useState,
@@ -83,6 +87,7 @@ function Console() {
   const section = SECTIONS.find((one) => one.path === path) ?? SECTIONS[0];
   const Page = (name && section.one) || section.all;
   const health = error ? { tone: "bad", text: "No manager answers: this page is out of date" } : cluster?.health;
+  const behind = !error && outdated();
   const elsewhere = answeringOrigin() !== location.origin;
   return html`
     <aside>
@@ -106,6 +111,8 @@ function Console() {
       <header class="top">
         <strong>${session.cluster}</strong>
         <span role="status">${health && html`<${Badge} tone=${health.tone}>${health.text}<//>`}</span>
+        ${behind && html`
+          <${Badge} tone="warn">Parts of this page are as of ${clock(behind.at)} UTC: ${behind.error.message}<//>`}
         ${cluster && !error && html`
           <small>
             ${"As seen by "}
@@ -115,11 +122,15 @@ function Console() {
           </small>`}
       </header>
       <main tabindex="-1">
+        ${!may("administer") && html`
+          <small>You have the role ${session.role}. A dimmed button names the role that it needs.</small>`}
         <${Overlays} />
+        <${Notices} />
         ${cluster && html`<${Guarded} key=${address}><${Page} cluster=${cluster} name=${name} /><//>`}
       </main>
     </div>`;
 }
 
+keepFocusNear();
 root.dataset.theme = localStorage.getItem("theme") ?? "";
 render(html`<${session ? Console : SignIn} />`, document.getElementById("app"));

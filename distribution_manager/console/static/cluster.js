@@ -1,25 +1,23 @@
-// What every page knows of the cluster: /admin/regions, summed up by region, and what has changed while we watched.
+// What every page knows of the cluster: /admin/regions, summed up by region.
 // Invariant: it is the view of the manager that answers. One that is cut off sees all others as away.
 
 import { counted, duration, sum } from "./format.js";
 import { useLive } from "./live.js";
-import { useMemo, useRef } from "./vendor/libraries.js";
+import { useMemo } from "./vendor/libraries.js";
 
 const PAUSE_MS = 1_000;
 const TIMEOUT_MS = 5_000;
-const EVENTS_MAX = 50;
-const SAME_MOVE_MS = 30_000;
+const UNUSABLE = ["unavailable", "full", "unknown"];
 
 export function useCluster() {
   const { value, error } = useLive("regions", {}, PAUSE_MS, TIMEOUT_MS);
-  const last = useRef();
-  return { cluster: useMemo(() => value && (last.current = describe(value, last.current)), [value]), error };
+  return { cluster: useMemo(() => value && describe(value), [value]), error };
 }
 
 const isUp = (process) => process.state === "up";
 const countOf = (counts, { name }) => (Object.hasOwn(counts, name) ? counts[name] : 0);
 
-function describe(answer, before) {
+function describe(answer) {
   const nodes = answer.nodes.map((node) => ({
     ...node,
     primaries: countOf(answer.primaries, node),
@@ -37,13 +35,18 @@ function describe(answer, before) {
     }),
     node: (name) => nodes.find((node) => node.name === name) ?? { name, region: name, state: "unreachable" },
   };
-  return { ...cluster, health: health(cluster), events: before ? eventsAfter(before, cluster) : [] };
+  return { ...cluster, health: health(cluster) };
 }
+
+// "draining" while a primary or an owner is left on these processes, and then "drained".
+export const drainState = (processes) => (processes.some((one) => one.primaries || one.owned) ? "draining" : "drained");
 
 function region(name, nodes, managers) {
   const processes = [...nodes, ...managers];
-  let state = managers.length ? "up" : "without a manager"; // one that has failed soon leaves the registry
-  if (processes.some((one) => one.draining)) state = "draining";
+  const leaving = processes.filter((one) => one.draining);
+  let state = managers.length ? "up" : "without a manager";
+  if (leaving.length) state = drainState(leaving);
+  if (state === "drained" && leaving.length < processes.length) state = "partly drained";
   if (!processes.every(isUp)) state = processes.some(isUp) ? "degraded" : "unreachable";
   return {
     name,
@@ -56,41 +59,27 @@ function region(name, nodes, managers) {
   };
 }
 
-function health({ regions, nodes, etcd, without_quorum, verdicts = [], saturations = [] }) {
-  const troubled = regions.filter(({ state }) => state !== "up").map(({ name, state }) => `${name} is ${state}`);
+// The verdicts count topics, too.
+function inState({ verdicts = [], topic_states = {} }, state) {
+  const topics = topic_states[state] ?? 0;
+  return { topics, queues: sum(verdicts.filter((one) => one.state === state).map((one) => one.count)) - topics };
+}
+
+export const unusableQueues = (cluster) => sum(UNUSABLE.map((state) => inState(cluster, state).queues));
+
+function health(cluster) {
+  const { regions, nodes, etcd, without_quorum, saturations = [] } = cluster;
+  const troubled = UNUSABLE.flatMap((state) => {
+    const { queues, topics } = inState(cluster, state);
+    const counts = [queues && counted(queues, "queue"), topics && counted(topics, "topic")].filter(Boolean);
+    return counts.length ? `${counts.join(" and ")} ${state}` : [];
+  });
+  troubled.push(...regions.filter(({ state }) => state !== "up").map(({ name, state }) => `${name} is ${state}`));
   troubled.push(...nodes.filter((node) => node.short_of).map((node) => `${node.name} is short of ${node.short_of}`));
-  for (const state of ["full", "unknown"]) {
-    const count = sum(verdicts.filter((one) => one.state === state).map((one) => one.count));
-    if (count) troubled.push(`${counted(count, "queue")} ${state}`);
-  }
   const overloads = saturations.filter((one) => one.overloaded);
   const scarce = overloads.length > 1 ? `${overloads.length} resources are` : `${overloads[0]?.name} is`;
   if (overloads.length) troubled.push(`${scarce} saturated (see Regions)`);
-  const stale = etcd.healthy ? [] : [`etcd is unreachable: this view is ${duration(etcd.age_s)} old`];
-  const stopped = `${counted(without_quorum, "queue")} unavailable`;
-  if (without_quorum) return { tone: "bad", text: [stopped, ...stale].join(", ") };
-  troubled.push(...stale);
-  return troubled.length ? { tone: "warn", text: troubled.join(", ") } : { tone: "good", text: "All regions are up" };
-}
-
-// The newest first. Many queues take minutes to move: that is one event, so that it does not push out its cause.
-function eventsAfter(before, now) {
-  const up = ({ nodes, managers }) => [...nodes, ...managers].filter(isUp).map((process) => process.name);
-  const only = (one, other) => up(one).filter((name) => !up(other).includes(name));
-  const at = Date.now();
-  let events = [
-    ...only(now, before).map((name) => ({ at, tone: "good", text: `${name} is up` })),
-    ...only(before, now).map((name) => ({ at, tone: "bad", text: `${name} went down` })),
-    ...before.events,
-  ];
-  for (const { name: to, primaries } of now.regions) {
-    const gained = primaries - (before.regions.find(({ name }) => name === to)?.primaries ?? 0);
-    const created = sum(Object.values(now.primaries)) !== sum(Object.values(before.primaries));
-    if (gained <= 0 || created) continue;
-    const begun = events.find((event) => event.to === to && at - event.at < SAME_MOVE_MS);
-    const count = gained + (begun?.count ?? 0);
-    const text = `${counted(count, "primary", "primaries")} moved to ${to}`;
-    events = [{ at, tone: "info", text, to, count }, ...events.filter((event) => event !== begun)];
-  }
-  return events.slice(0, EVENTS_MAX);
+  if (!etcd.healthy) troubled.push(`etcd is unreachable: this view is ${duration(etcd.age_s)} old`);
+  if (!troubled.length) return { tone: "good", text: "All regions are up" };
+  return { tone: without_quorum ? "bad" : "warn", text: troubled.join(", ") };
 }

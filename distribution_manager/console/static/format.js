@@ -14,6 +14,8 @@ export const mebibytes = known((bytes) => `${number(bytes / 2 ** 20)} MiB`);
 export const clock = (moment) => new Date(moment).toISOString().slice(11, 19);
 export const time = (moment) => new Date(moment).toJSON()?.replace(/T(.{8}).*/, " $1 UTC") ?? "–";
 export const counted = (count, one, many = `${one}s`) => `${number(count)} ${count === 1 ? one : many}`;
+export const withMore = (names, count) =>
+  names.join(", ") + (count > names.length ? ` and ${number(count - names.length)} more` : "");
 export const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
 export const duration = known((seconds) => {

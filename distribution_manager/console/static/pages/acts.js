@@ -4,10 +4,11 @@
 // that it can go on after a reload or a new sign-in.
 // Invariant: all steps of an act have one job id, also those that are repeated. So each message is acted on once.
 
-import { get, may, post, randomHex } from "../api.js";
+import { get, post, randomHex, session } from "../api.js";
 import { capital, counted, number, time } from "../format.js";
 import { Dialog, FormDialog, closeDialog, openDialog } from "../parts/dialogs.js";
 import { Button, Facts, Field, Problem } from "../parts/elements.js";
+import { useStopWarning } from "../parts/notices.js";
 import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/libraries.js";
 
 const ACTS = {
@@ -28,12 +29,17 @@ const LEFT_OUT = {
 const START = { cursor: "0", held: 0, examined: 0, done: 0, in_flight: 0, without_source: 0, gone: 0 };
 const EXPORT_PAGE_MESSAGES = 1_000;
 const EXPORT_BYTES_MAX = 256 * 2 ** 20;
+const RATES = [...[1, 10, 100, 1_000].map((rate) => [rate, `${number(rate)} per second`]), ["", "No limit"]];
+export const RATE_DEFAULT = "100";
 
-export function ActButtons({ queue, filter, changed, off }) {
+export const RateField = ({ rate, setRate }) => html`
+  <${Field} label="Rate" options=${RATES} value=${rate} onChange=${(event) => setRate(event.target.value)} />`;
+
+export function ActButtons({ queue, filter, rate = "", changed, off }) {
   function begin(act) {
     const count = ({ to }) => {
       openDialog(html`
-        <${DryRun} job=${{ queue, ...filter, act, to, job: randomHex(16), bodies: 1 }} changed=${changed} />`);
+        <${DryRun} job=${{ queue, ...filter, act, to, job: randomHex(16), bodies: 1 }} ...${{ rate, changed }} />`);
     };
     if (!ACTS[act].needsTarget) return count({});
     openDialog(html`
@@ -41,8 +47,10 @@ export function ActButtons({ queue, filter, changed, off }) {
         <${Field} label="To queue" name="to" required hint="An existing queue of the same type (standard or FIFO)." />
       <//>`);
   }
-  return may("operate") && Object.keys(ACTS).map((act) => html`
-    <${Button} class=${act === "delete" && "risky"} off=${off} onClick=${() => begin(act)}>${capital(act)}<//>`);
+  return Object.keys(ACTS).map((act) => html`
+    <${Button} needs="operate" class=${act === "delete" && "risky"} off=${off} onClick=${() => begin(act)}>
+      ${capital(act)}
+    <//>`);
 }
 
 export function reopenAct(queue, changed) {
@@ -51,19 +59,23 @@ export function reopenAct(queue, changed) {
 }
 
 // Calls `step(cursor)` until the queue ends, and adds up the counts. An error pauses.
+// `settled()`: a promise of the place once the step that is under way has ended.
 function useSteps(step, from) {
   const [{ place, busy, error }, setState] = useState({ place: from ?? START });
   const [paused, setPaused] = useState(Boolean(from));
+  const last = useRef(place);
   useLayoutEffect(() => {
     if (paused || busy || !place.cursor) return;
     setState({ place, busy: true });
-    step(place.cursor).then((answer) => setState({ place: after(place, answer) }), (error) => {
+    const stepping = step(place.cursor).then((answer) => after(place, answer));
+    last.current = stepping.catch(() => place);
+    stepping.then((next) => setState({ place: next }), (error) => {
       setPaused(true);
       setState({ place, error });
     });
   }, [paused, busy, place]);
   const toggle = { onClick: () => setPaused(!paused), children: paused ? "Resume" : "Pause" };
-  return { place, error, toggle, paused: paused && !busy, ended: !place.cursor };
+  return { place, error, toggle, paused: paused && !busy, ended: !place.cursor, settled: async () => last.current };
 }
 
 function after(place, { cursor, waiting, ...answer }) {
@@ -89,7 +101,8 @@ function Scope({ of, group }) {
   };
   const none = !Object.values(filters).some(Boolean) && html`<strong>None: every message</strong>`;
   const rate = of.rate && `${number(Number(of.rate))} per second`;
-  return html`<${Facts} of=${{ Queue: of.queue, To: of.to, ...filters, Filter: none, Rate: rate }} />`;
+  const where = { Cluster: session.cluster, Queue: of.queue, To: of.to };
+  return html`<${Facts} of=${{ ...where, ...filters, Filter: none, Rate: rate }} />`;
 }
 
 // `last`: the button that takes the place of Pause at the end. `expected`: how many will match, if that is known.
@@ -112,12 +125,13 @@ function Progress({ steps: { place, paused, ended, error, toggle }, label, done,
     </div>`;
 }
 
-function DryRun({ job, changed }) {
+function DryRun({ job, rate: chosen, changed }) {
+  const [rate, setRate] = useState(chosen);
   const steps = useSteps((cursor) => actStep({ ...job, dry_run: 1 }, cursor));
   const start = {
     class: job.act === "delete" ? "danger" : "primary",
     off: !steps.ended || !steps.place.done,
-    onClick: () => openDialog(html`<${Act} job=${job} changed=${changed} />`),
+    onClick: () => openDialog(html`<${Act} job=${{ ...job, rate: rate || undefined }} changed=${changed} />`),
     children: steps.ended ? `${capital(job.act)} ${counted(steps.place.done, "message")}` : "Counting…",
   };
   // no Pause here: a click that was meant for it could hit the button that starts the act
@@ -126,6 +140,7 @@ function DryRun({ job, changed }) {
     <${Dialog} title="${capital(job.act)} messages">
       <p>${ACTS[job.act].about} ${!job.id && "Matches that arrive before you start are included."}</p>
       <${Scope} of=${job} />
+      ${!job.id && html`<${RateField} rate=${rate} setRate=${setRate} />`}
       <${Progress} steps=${{ ...steps, toggle }} label="Dry run" done="would be ${ACTS[job.act].done}" leave="Cancel"
         last=${start} />
     <//>`;
@@ -152,7 +167,11 @@ export function Act({ job, group, from, changed }) {
     if (!steps.ended) sessionStorage.setItem("act", JSON.stringify({ job, group, place: steps.place }));
     return () => sessionStorage.removeItem("act");
   }, [steps.place]);
-  useLayoutEffect(() => changed, []);
+  useLayoutEffect(() => () => void steps.settled().then(changed), []);
+  useStopWarning(!steps.ended, async () => {
+    const { done, cursor } = await steps.settled();
+    return `The ${job.act} in ${job.queue} has ${cursor ? "stopped" : "ended"} after ${counted(done, "message")}.`;
+  });
   return html`
     <${Dialog} title="${capital(job.act)} messages">
       <${Scope} of=${job} group=${group} />
@@ -173,6 +192,7 @@ export function Export({ queue, filter }) {
     return { ...page, done: page.messages.length };
   });
   useEffect(() => () => URL.revokeObjectURL(link.href), []);
+  useStopWarning(!steps.ended, () => `The export of ${queue} has stopped, and nothing was saved.`);
   function save() {
     link.href ||= URL.createObjectURL(file.current);
     link.download = `${queue}.jsonl`;

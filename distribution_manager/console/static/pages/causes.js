@@ -7,14 +7,12 @@ import { counted, number, sum, time } from "../format.js";
 import { useLoaded } from "../live.js";
 import { Body } from "../parts/body.js";
 import { Dialog, openDialog } from "../parts/dialogs.js";
-import { Button, Card, Facts, Field, Problem, queueLink } from "../parts/elements.js";
+import { Age, Button, Card, Facts, Field, Problem, queueLink } from "../parts/elements.js";
 import { Table } from "../parts/table.js";
 import { html, useState } from "../vendor/libraries.js";
-import { Act, ConfirmAct } from "./acts.js";
+import { Act, ConfirmAct, RateField } from "./acts.js";
 
 const GROUPS_KEPT_MAX = 1_000;
-const RATES = [...[1, 10, 100, 1_000].map((rate) => [rate, `${number(rate)} per second`]), ["", "No limit"]];
-const RATE_DEFAULT = "100";
 const NOTHING = { groups: [], others: 0, examined: 0, cursor: "0" };
 const NO_ERROR = "No error was reported";
 
@@ -47,12 +45,11 @@ async function countAll(queue, by, signal, onStep) {
   }
 }
 
-export function Causes({ queue, changes, changed }) {
+export function Causes({ queue, depth, changes, changed, rate, setRate }) {
   const [asked, setAsked] = useState({ rounds: 0 });
-  const [rate, setRate] = useState(RATE_DEFAULT);
   const [totals, setTotals] = useState();
   const key = JSON.stringify([asked, changes]);
-  const { stale, error } = useLoaded((signal) => countAll(queue, asked.by, signal, setTotals), key);
+  const { stale, error, at } = useLoaded((signal) => countAll(queue, asked.by, signal, setTotals), key);
   function regroup(event) {
     event.preventDefault();
     setAsked({ by: new FormData(event.target).get("by")?.trim() || undefined, rounds: asked.rounds + 1 });
@@ -64,9 +61,13 @@ export function Causes({ queue, changes, changed }) {
     const shown = { facts: factsOf(group, by), count: group.count, exact: group.exact && !stale };
     openDialog(html`<${act === "delete" || stale ? ConfirmAct : Act} job=${job} group=${shown} changed=${changed} />`);
   }
-  const acts = (group) => may("operate") && html`
-    <${Button} aria-label="Redrive group" off=${!group.source} onClick=${() => begin("redrive", group)}>Redrive<//>
-    <${Button} aria-label="Delete group" class="risky" onClick=${() => begin("delete", group)}>Delete<//>`;
+  const acts = (group) => html`
+    <${Button} needs="operate" aria-label="Redrive group" off=${!group.source} onClick=${() => begin("redrive", group)}>
+      Redrive
+    <//>
+    <${Button} needs="operate" aria-label="Delete group" class="risky" onClick=${() => begin("delete", group)}>
+      Delete
+    <//>`;
   const open = (group) => openDialog(html`<${Cause} group=${group} by=${by} acts=${acts} />`);
   const tools = html`
     <form class="row inline" onSubmit=${regroup}>
@@ -75,13 +76,11 @@ export function Causes({ queue, changes, changed }) {
         : html`<small>Functions and errors need the role read.</small>`}
       <button>Count again</button>
     </form>
-    ${may("operate") && html`
-      <div class="row inline">
-        <${Field} label="Rate" options=${RATES} value=${rate} onChange=${(event) => setRate(event.target.value)} />
-      </div>`}`;
+    ${may("operate") && html`<div class="row inline"><${RateField} rate=${rate} setRate=${setRate} /></div>`}`;
   return html`
     <${Card} title="Failures by cause" tools=${tools}>
       <${Problem} error=${error} />
+      ${at && html`<${Age} label="causes" at=${at} held=${stale ? depth : totals.held} depth=${depth} renew=${changed} />`}
       <${Table} label="Failures by cause" partial id=${keyOf} key=${`${by} ${asked.rounds} ${changes}`}
         columns=${columns(by, open, acts)} rows=${totals?.groups}
         empty=${stale ? "Nothing so far." : "No dead letters."} />
@@ -113,7 +112,7 @@ function columns(by, open, acts) {
     { title: "Count", value: countOf, kind: "number" },
     { title: "First (UTC)", value: "first", show: day, kind: "muted" },
     { title: "Last (UTC)", value: "last", show: day, kind: "muted" },
-    may("operate") && { title: "Actions", show: (_, group) => acts(group), kind: "acts" },
+    { title: "Actions", show: (_, group) => acts(group), kind: "acts" },
   ].filter(Boolean);
 }
 

@@ -16,7 +16,7 @@ export function Drills() {
   return html`
     <${Heading} title="Drills" about="Failovers under load, with measured recovery time and data loss." />
     <${Problem} error=${error} />
-    <${Card} title="Recent drills" tools=${html`<small>Start one with <code>shadowq drill run</code></small>`}>
+    <${Card} title="Recent drills" tools=${html`<small>The last 50 are kept. Start one with <code>shadowq drill run</code></small>`}>
       <${Table} label="Drills" id="id" rows=${value?.drills} empty="No drill has run on this cluster yet." columns=${[
         { title: "Scenario", value: "title", show: link, kind: "name" },
         { title: "Verdict", value: "state", show: stateBadge },
@@ -56,10 +56,17 @@ export function Drill({ name }) {
     <//>`;
 }
 
+// The caveats are those beside the verdict of the signed report: shadowq_tools/drills/report/document.py.
 function Report({ report }) {
+  const caveats = [
+    ...report.facts.left ?? [],
+    ...report.facts.local ? ["This was a rehearsal on one machine."] : [],
+    ...report.kinder?.length ? ["A real outage can be harsher than this one.", ...report.kinder] : [],
+  ];
   const measured = (text, { problems }) => [text, ...problems].map((line) => html`<p>${line}</p>`);
   return html`
     <p class="note ${toneOf(report.verdict)}">${report.summary}</p>
+    ${caveats.length > 0 && html`<p class="note warn">${caveats.join(" ")}</p>`}
     <${Facts} kind="figures" of=${{
       "Recovery time": seconds(report.recovery_s),
       "Messages lost": number(report.lost),

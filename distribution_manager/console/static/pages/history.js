@@ -2,20 +2,21 @@
 // Invariant: an undo gets the very times and filter whose messages were counted.
 
 import { may, stream } from "../api.js";
-import { capital, counted, duration, number, time } from "../format.js";
+import { capital, counted, duration, number, time, withMore } from "../format.js";
 import { useLive } from "../live.js";
 import { Body } from "../parts/body.js";
 import { Dialog, closeDialog, openDialog } from "../parts/dialogs.js";
 import { Button, Card, Facts, Field, Heading, Icon, Problem, Timeline, isTopic, queueLink } from "../parts/elements.js";
+import { useStopWarning } from "../parts/notices.js";
 import { Search, html, useEffect, useState } from "../vendor/libraries.js";
-import { namedValue } from "./messages.js";
+import { filledIn, namedValue } from "./messages.js";
 
 const HISTORY_PAUSE_MS = 10_000;
 const HOUR_MS = 3_600_000;
 const LEFT_OUT = { returned: "Put back before", missing: "No longer in the history" };
 
 function given(form) {
-  const { attribute, ...rest } = Object.fromEntries([...new FormData(form)].filter(([, value]) => value));
+  const { attribute, ...rest } = Object.fromEntries(filledIn(form));
   const [name, value] = attribute ? namedValue(attribute) : [];
   return { ...rest, attributes: name && JSON.stringify({ [name]: [value] }) };
 }
@@ -95,7 +96,7 @@ export function History({ queue, changed }) {
   const period = value?.seconds ? duration(value.seconds) : "The nodes' default period";
   return html`
     <${Card} title="History"
-      tools=${may("operate") && !isTopic(queue) && !hasNone && html`<${Button} onClick=${undo}>Undo deletes<//>`}>
+      tools=${!isTopic(queue) && !hasNone && html`<${Button} needs="operate" onClick=${undo}>Undo deletes<//>`}>
       ${error && html`<p class="note">Unknown now: ${error.message}</p>`}
       ${value && !error && html`<${Facts} of=${{
         "Kept for": hasNone ? "This keeps no history." : `${period}, if the disk budget allows`,
@@ -111,6 +112,8 @@ function Undo({ queue, changed }) {
   const run = useStream("POST", "undo", query);
   const [found, isReal] = [query?.dry_run && run.end, query && !query.dry_run];
   useEffect(() => () => isReal && changed(), [isReal, run.busy]);
+  const soFar = counted(run.all("progress")[0]?.messages ?? 0, "message");
+  useStopWarning(isReal && !run.end, () => `The undo in ${queue} has stopped after at least ${soFar}.`);
   function count(event) {
     event.preventDefault();
     const { since, until, ...rest } = given(event.target);
@@ -168,6 +171,6 @@ function Outcome({ run, isReal, earlier }) {
       <p class="note warn">This is incomplete: the history begins at ${time(end.horizon_ms)}.</p>`}
     ${end?.dependents > 0 && html`
       <p class="note warn">
-        Tasks that depend on them have run, and do not run again (${end.dependents}): ${end.dependent_ids.join(", ")}
+        Tasks that depend on them have run, and do not run again (${end.dependents}): ${withMore(end.dependent_ids, end.dependents)}
       </p>`}`;
 }

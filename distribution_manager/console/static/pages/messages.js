@@ -7,11 +7,11 @@ import { useLoaded } from "../live.js";
 import { Body } from "../parts/body.js";
 import { Dialog, openDialog } from "../parts/dialogs.js";
 import {
-  Button, Card, Facts, Field, Icon, Pager, Problem, Timeline, queueLink, stateBadge, toneOf
+  Age, Button, Card, Facts, Field, Icon, Pager, Problem, Timeline, queueLink, stateBadge, toneOf
 } from "../parts/elements.js";
 import { Table } from "../parts/table.js";
 import { Download, Search, html, useEffect, useState } from "../vendor/libraries.js";
-import { ActButtons, Export, reopenAct } from "./acts.js";
+import { ActButtons, Export, RATE_DEFAULT, reopenAct } from "./acts.js";
 import { Causes, titled } from "./causes.js";
 
 const PAGE_MESSAGES = 10;
@@ -20,6 +20,9 @@ const HISTORY_TIMEOUT_MS = 300_000; // the whole log is read
 const STATES = [
   ["", "Any"], ["waiting", "Waiting"], ["in-flight", "In flight"], ["delayed", "Delayed"], ["blocked", "Blocked"]
 ];
+const ARRIVALS = new Map([
+  ["send", "Sent by an operator"], ["copy", "Copied here by an operator"], ["replay", "Replayed from a history"],
+]);
 const SPANS = { "1 min": 60, "15 min": 900, "1 hour": 3_600, "6 hours": 21_600, "1 day": 86_400 };
 const ages = (word, parameter) => Object.entries(SPANS).map(([text, s]) => [`${parameter}=${s}`, `${word} ${text}`]);
 const AGES = [["", "Any"], ...ages("Over", "until_ms"), ...ages("Under", "since_ms")];
@@ -30,9 +33,14 @@ export function namedValue(text) {
   return [text.slice(0, at), text.slice(at + 1)];
 }
 
+// The fields that have a value. White space around it comes from pasting.
+export const filledIn = (form) => [...new FormData(form)].map(([name, text]) => [name, text.trim()]).filter((one) => one[1]);
+
 // The parameters of /admin/messages.
 function filterOf(form) {
-  const { age, attribute, ...filter } = Object.fromEntries([...new FormData(form)].filter(([, value]) => value));
+  const { age, attribute, ...filter } = Object.fromEntries(filledIn(form));
+  if (filter.id) filter.id = filter.id.toLowerCase();
+  if (filter.body) filter.loosely = 1;
   if (age) {
     const [parameter, seconds] = namedValue(age);
     filter[parameter] = Date.now() - 1000 * seconds;
@@ -56,13 +64,14 @@ async function findPage(query, cursor, signal, onStep) {
   return page;
 }
 
-export function Messages({ queue, sharded, deadLetters, changes, changed }) {
+export function Messages({ queue, depth, sharded, deadLetters, changes, changed }) {
   const [{ filter, cursors, searches }, setView] = useState({ filter: {}, cursors: ["0"], searches: 0 });
   const [edited, setEdited] = useState(false);
   const [page, setPage] = useState();
+  const [rate, setRate] = useState(RATE_DEFAULT);
   const query = { queue, ...filter, bodies: Number(may("read")) };
   const key = JSON.stringify([searches, changes, cursors]);
-  const { stale, error } = useLoaded((signal) => findPage(query, cursors.at(-1), signal, setPage), key);
+  const { stale, error, at } = useLoaded((signal) => findPage(query, cursors.at(-1), signal, setPage), key);
   useEffect(() => reopenAct(queue, changed), []);
   function search(event) {
     event.preventDefault();
@@ -73,20 +82,20 @@ export function Messages({ queue, sharded, deadLetters, changes, changed }) {
   const turn = (to) => () => setView({ filter, searches, cursors: to });
   const open = (message) => openDialog(html`<${Message} ...${{ queue, message, changed }} />`);
   const filtered = Object.keys(filter).length > 0;
-  const tools = may("read") && html`
+  const tools = html`
     <small>${edited ? "Search first" : filtered ? "All that match" : "All messages"}</small>
-    <${ActButtons} ...${{ queue, filter, changed }} off=${edited} />
-    <${Button} off=${edited} onClick=${() => openDialog(html`<${Export} queue=${queue} filter=${filter} />`)}>
+    <${ActButtons} ...${{ queue, filter, changed }} rate=${deadLetters ? rate : ""} off=${edited} />
+    <${Button} needs="read" off=${edited} onClick=${() => openDialog(html`<${Export} queue=${queue} filter=${filter} />`)}>
       <${Icon} of=${Download} />Export
     <//>`;
   const order = sharded ? "by shard" : "the oldest first";
-  const found = stale
+  const found = stale || !page
     ? `Searching… ${page ? `${number(page.examined)} of ${number(page.held)} examined` : ""}`
     : `Page ${cursors.length}: ${counted(page.messages.length, "message")}, ${order}`;
   const shown = columns(open, sharded, page?.messages ?? []);
   return html`
-    ${deadLetters && html`<${Causes} ...${{ queue, changes, changed }} />`}
-    <${Card} title="Messages" tools=${tools || html`<small>Bodies and attributes need the role read.</small>`}>
+    ${deadLetters && html`<${Causes} ...${{ queue, depth, changes, changed, rate, setRate }} />`}
+    <${Card} title="Messages" tools=${tools}>
       <form class="filters" role="search" onSubmit=${search} onInput=${() => setEdited(true)}>
         ${may("read") && html`
           <${Field} label="Body contains" name="body" maxlength="500" />
@@ -98,13 +107,15 @@ export function Messages({ queue, sharded, deadLetters, changes, changed }) {
         <${Field} label="Dead letter of" name="source" />
         <${Field} label="Id" name="id" />
         <button><${Icon} of=${Search} />Search</button>
+        ${!may("read") && html`<small>Bodies and attributes need the role read.</small>`}
       </form>
+      ${at && html`<${Age} label="messages" at=${at} held=${stale ? depth : page?.held} depth=${depth} renew=${changed} />`}
       <${Problem} error=${error} />
       <${Table} label="Messages" partial id=${(row) => `${row.shard} ${row.number}`} columns=${shown}
         key=${shown.map((column) => column.title).join()} rows=${page?.messages}
         empty=${stale ? "Nothing so far." : filtered ? "No message matches." : "No messages."} />
       <${Pager} text=${found} previous=${cursors.length > 1 && turn(cursors.slice(0, -1))}
-        next=${!stale && page.cursor && turn([...cursors, page.cursor])} />
+        next=${!stale && page?.cursor && turn([...cursors, page.cursor])} />
     <//>`;
 }
 
@@ -172,8 +183,11 @@ function History({ queue, message }) {
     ${gap && html`<p class="note">The history may be incomplete: ${gap}.</p>`}`;
 }
 
-function whatHappened({ operation, source, messages, key, region }) {
-  if (operation === "accept" && source.startsWith("send/")) return "Sent by an operator";
-  if (operation === "accept") return `Arrived from ${messages[0].from || source}`;
+function whatHappened({ operation, source, source_queue, messages, key, region }) {
+  if (operation === "accept") {
+    const from = source_queue ?? messages[0].from;
+    const other = ARRIVALS.get(source.split("/")[0]) ?? "Arrived from a bridge, or from a queue that was deleted";
+    return from ? `Arrived from ${from}` : other;
+  }
   return capital(operation.replaceAll("-", " ")) + (key === null ? "" : ` by ${key || "a client"} in ${region}`);
 }

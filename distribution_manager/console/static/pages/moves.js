@@ -1,12 +1,12 @@
 // Promotions and drains. Invariant: "safe to stop" is said only while a manager says so.
 
-import { may, post } from "../api.js";
-import { capital, counted, milliseconds, number, time } from "../format.js";
+import { post } from "../api.js";
+import { capital, counted, milliseconds, number, time, withMore } from "../format.js";
 import { useLive } from "../live.js";
 import { FormDialog, confirmAct, openDialog } from "../parts/dialogs.js";
-import { Badge, Card, Field, Heading, queueLink } from "../parts/elements.js";
+import { Badge, Button, Card, Field, Heading, Icon, queueLink } from "../parts/elements.js";
 import { Table } from "../parts/table.js";
-import { html, useState } from "../vendor/libraries.js";
+import { ArrowLeftRight, html, useState } from "../vendor/libraries.js";
 
 const DRAIN_PAUSE_MS = 3_000; // each answer looks at all queues
 
@@ -15,26 +15,27 @@ const shardLink = (queue, row) => [queueLink(queue), "shard" in row && html`<sma
 export function Moves({ cluster }) {
   const regions = cluster.regions.map(({ name }) => name);
   const places = [...regions, ...cluster.nodes.map(({ name }) => name)];
+  const { promotions, promotion_count } = cluster;
+  const cut = promotion_count > promotions?.length ? `: the newest ${promotions.length} of ${number(promotion_count)}` : "";
   const endButton = (_, { name }) => html`<${DrainButton} cluster=${cluster} name=${name} />`;
   return html`
     <${Heading} title="Promotions & drains" about="Move one queue, or empty a node or region before maintenance.">
-      ${may("operate") && html`
-        <button onClick=${() => openDialog(html`<${Drain} names=${places} />`)}>Start a drain</button>
-        <button class="primary" onClick=${() => openDialog(html`<${Promote} regions=${regions} />`)}>
-          Promote a queue
-        </button>`}
+      <${Button} needs="operate" onClick=${() => openDialog(html`<${Drain} names=${places} />`)}>Start a drain<//>
+      <${Button} needs="operate" class="primary" onClick=${() => openDialog(html`<${Promote} regions=${regions} />`)}>
+        Promote a queue
+      <//>
     <//>
     <${Card} title="Drains">
       <${Table} label="Drains" rows=${cluster.drains} empty="Nothing is being drained." columns=${[
         { title: "Node or region", value: "name", kind: "name" },
         { title: "Kind", value: (drain) => (drain.evacuate ? "Evacuation" : "Drain") },
         { title: "Since", value: "since_ms", show: time, kind: "muted" },
-        { title: "Progress", show: (_, { name }) => html`<${DrainProgress} name=${name} />` },
+        { title: "Progress", show: (_, { name }) => html`<${DrainProgress} name=${name} />`, kind: "text" },
         { title: "Acts", show: endButton, kind: "acts" },
       ]} />
     <//>
-    <${Card} title="Recent promotions" tools=${html`<small>The last one of each queue</small>`}>
-      <${Table} label="Promotions" id=${(row) => `${row.queue} ${row.shard}`} rows=${cluster.promotions}
+    <${Card} title="Recent promotions" tools=${html`<small>The last one of each queue${cut}</small>`}>
+      <${Table} label="Promotions" id=${(row) => `${row.queue} ${row.shard}`} rows=${promotions}
         empty="No primary has moved yet." columns=${[
         { title: "Queue", value: "queue", show: shardLink, kind: "name" },
         { title: "New primary", value: "primary" },
@@ -46,14 +47,16 @@ export function Moves({ cluster }) {
 
 function DrainProgress({ name }) {
   const { value, error } = useLive("drain", { name }, DRAIN_PAUSE_MS);
-  const [tone, text] = value && !error ? progressOf(value) : ["plain", "Asking…"];
-  return html`<${Badge} tone=${tone}>${text}<//>`;
+  if (error || !value) return html`<${Badge} tone="plain">${error ? `Unknown: ${error.message}` : "Asking…"}<//>`;
+  const [[tone, text], stuck] = [progressOf(value), value.stuck ?? []];
+  return html`
+    <${Badge} tone=${stuck.length ? "bad" : tone}>${text}<//>
+    ${stuck.map(({ queues, count, reason }) => html`<p>${withMore(queues, count)} cannot leave: ${reason}.</p>`)}`;
 }
 
 function progressOf(drain) {
   const queues = (names) => counted(names.length, "queue");
   if (drain.evacuated) return ["good", "Safe to stop and forget"];
-  if (drain.evacuating && drain.without_place.length) return ["bad", `No eligible node for ${queues(drain.without_place)}`];
   if (!drain.drained) return ["info", `${queues([...new Set([...drain.primaries, ...drain.owners])])} to move`];
   if (drain.evacuating) return ["info", `${number(drain.holding.length + drain.unlisted)} replicas to move`];
   const others = drain.earlier_drains?.length ? ` and ${drain.earlier_drains.join(", ")}` : "";
@@ -61,17 +64,17 @@ function progressOf(drain) {
 }
 
 export function DrainButton({ cluster, name }) {
-  const drained = cluster.drains.some((drain) => drain.name === name);
+  const drain = cluster.drains.find((one) => one.name === name);
+  const kind = drain?.evacuate ? "evacuation" : "drain";
   const begin = () => openDialog(html`<${Drain} names=${[name]} />`);
   const end = () => confirmAct({
-    title: `End the drain of ${name}`,
+    title: `End the ${kind} of ${name}`,
     text: "Primaries, owners and new replicas may be placed on it again.",
-    verb: "End drain",
-    act: () => post("drain", { name, undo: 1 }).then(() => `The drain of ${name} has ended.`),
+    verb: `End ${kind}`,
+    act: () => post("drain", { name, undo: 1 }).then(() => `The ${kind} of ${name} has ended.`),
   });
-  const verb = drained ? "End drain" : "Drain";
-  return may("operate") && html`
-    <button aria-label="${verb}: ${name}" onClick=${drained ? end : begin}>${verb}</button>`;
+  const verb = drain ? `End ${kind}` : "Drain";
+  return html`<${Button} needs="operate" aria-label="${verb}: ${name}" onClick=${drain ? end : begin}>${verb}<//>`;
 }
 
 function Drain({ names }) {
@@ -91,7 +94,12 @@ function Drain({ names }) {
     <//>`;
 }
 
-export function Promote({ queue, regions, shards }) {
+export const PromoteButton = (props) => html`
+  <${Button} needs="operate" onClick=${() => openDialog(html`<${Promote} ...${props} />`)}>
+    <${Icon} of=${ArrowLeftRight} />Promote
+  <//>`;
+
+function Promote({ queue, regions, shards }) {
   async function promote(values) {
     const done = await post("promote", { queue, ...values });
     const shard = values.shard ? `, shard ${values.shard},` : "";

@@ -1,10 +1,11 @@
 // The processes of the cluster: nodes, managers and etcd.
 
-import { may, post } from "../api.js";
+import { post } from "../api.js";
+import { drainState } from "../cluster.js";
 import { mebibytes, number, percent, time } from "../format.js";
 import { useLive } from "../live.js";
 import { confirmAct } from "../parts/dialogs.js";
-import { Badge, Card, Heading, stateBadge } from "../parts/elements.js";
+import { Badge, Button, Card, Heading, stateBadge } from "../parts/elements.js";
 import { Table } from "../parts/table.js";
 import { html } from "../vendor/libraries.js";
 import { DrainButton } from "./moves.js";
@@ -16,9 +17,10 @@ const PROCESS = [
   { title: "Release", value: "version", kind: "muted" },
 ];
 
-function processState(state, { draining, short_of }) {
+function processState(state, process) {
+  const { draining, short_of } = process;
   if (short_of) return html`<${Badge} tone="bad">Short of ${short_of}<//>`;
-  return stateBadge(state === "up" && draining ? "draining" : state);
+  return stateBadge(state === "up" && draining ? drainState([process]) : state);
 }
 
 const forget = (node) => confirmAct({
@@ -52,8 +54,8 @@ function Storage() {
 
 export function Nodes({ cluster }) {
   const acts = (_, { name, state }) => html`
-    ${state !== "up" && may("administer") && html`
-      <button class="risky" aria-label="Forget: ${name}" onClick=${() => forget(name)}>Forget</button>`}
+    ${state !== "up" && html`
+      <${Button} needs="administer" class="risky" aria-label="Forget: ${name}" onClick=${() => forget(name)}>Forget<//>`}
     <${DrainButton} cluster=${cluster} name=${name} />`;
   return html`
     <${Heading} title="Nodes" about="Nodes store the queues. Managers serve the clients, and store nothing." />

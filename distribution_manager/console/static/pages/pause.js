@@ -1,10 +1,10 @@
 // Pausing and resuming a queue.
 // Invariant: all attempts of a dialog have one job id, so a late one cannot undo what somebody has done since.
 
-import { may, post, randomHex } from "../api.js";
+import { post, randomHex } from "../api.js";
 import { counted, time } from "../format.js";
 import { FormDialog, confirmAct, openDialog } from "../parts/dialogs.js";
-import { Field, Icon } from "../parts/elements.js";
+import { Button, Field, Icon } from "../parts/elements.js";
 import { Pause, Play, html, useState } from "../vendor/libraries.js";
 
 const ENDS = [
@@ -15,10 +15,10 @@ const ENDS = [
 // `sources`: the queues whose dead letters it takes.
 export function PauseButton({ queue, sources, rate, changed }) {
   const [dialog, icon, text] = queue.pause ? [ResumeQueue, Play, "Resume queue"] : [PauseQueue, Pause, "Pause queue"];
-  return may("operate") && html`
-    <button onClick=${() => openDialog(html`<${dialog} ...${{ queue, sources, rate, changed }} />`)}>
+  return html`
+    <${Button} needs="operate" onClick=${() => openDialog(html`<${dialog} ...${{ queue, sources, rate, changed }} />`)}>
       <${Icon} of=${icon} />${text}
-    </button>`;
+    <//>`;
 }
 
 // Says why the queue holds its messages back, if it does.
@@ -40,7 +40,7 @@ export function PauseNote({ queue: { name, pause }, rate, changed }) {
   return rate && html`
     <p class="note info row">
       Consumers get at most ${counted(rate, "message")} per second (MaxRate).
-      ${may("operate") && html`<button onClick=${lift}>Remove the limit</button>`}
+      <${Button} needs="operate" onClick=${lift}>Remove the limit<//>
     </p>`;
 }
 

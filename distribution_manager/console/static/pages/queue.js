@@ -1,17 +1,19 @@
 // One queue: its figures, its messages, and its replicas.
 
-import { may, post, randomHex } from "../api.js";
+import { post, randomHex } from "../api.js";
 import { duration, milliseconds, number } from "../format.js";
 import { useActivity, useLive, useSamples } from "../live.js";
 import { Chart } from "../parts/chart.js";
 import { FormDialog, openDialog } from "../parts/dialogs.js";
-import { Card, Facts, Field, Heading, Icon, Problem, Verdict, queueLink, stateBadge } from "../parts/elements.js";
+import {
+  Button, Card, Facts, Field, Heading, Icon, Problem, Verdict, queueLink, stateBadge,
+} from "../parts/elements.js";
 import { Table } from "../parts/table.js";
-import { ArrowLeftRight, Send, html, useState } from "../vendor/libraries.js";
+import { Send, html, useState } from "../vendor/libraries.js";
 import { Consumers } from "./consumers.js";
 import { History } from "./history.js";
 import { Messages, namedValue } from "./messages.js";
-import { Promote } from "./moves.js";
+import { PromoteButton } from "./moves.js";
 import { PauseButton, PauseNote } from "./pause.js";
 import { oldest, ratesOf } from "./queues.js";
 import { Settings, deadLetterMark, useSettings } from "./settings.js";
@@ -48,18 +50,12 @@ export function Queue({ cluster, name }) {
   const regions = sharded
     ? cluster.regions.map((region) => region.name)
     : queue.shadows.map((node) => cluster.node(node).region).sort();
-  const promote = () => openDialog(html`<${Promote} queue=${name} regions=${regions} shards=${queue.shards} />`);
+  const send = () => openDialog(html`<${NewMessage} queue=${name} changed=${changed} />`);
   return html`
     <${Heading} title=${name} about=${about}>
       <${PauseButton} queue=${queue} sources=${sources} rate=${settings.value?.max_rate} changed=${changed} />
-      ${may("operate") && queue.shadows.length > 0 && html`
-        <button onClick=${promote}>
-          <${Icon} of=${ArrowLeftRight} />Promote
-        </button>`}
-      ${may("operate") && html`
-        <button class="primary" onClick=${() => openDialog(html`<${NewMessage} queue=${name} changed=${changed} />`)}>
-          <${Icon} of=${Send} />Send message
-        </button>`}
+      ${queue.shadows.length > 0 && html`<${PromoteButton} queue=${name} regions=${regions} shards=${queue.shards} />`}
+      <${Button} needs="operate" class="primary" onClick=${send}><${Icon} of=${Send} />Send message<//>
     <//>
     <${Problem} error=${found.error} />
     <${Verdict} of=${queue.verdict} />
@@ -72,7 +68,7 @@ export function Queue({ cluster, name }) {
       ...(sharded ? { Shards: queue.shards } : { Primary: cluster.node(queue.primary).region }),
     }} />
     ${!deadLetters && consumers}
-    <${Messages} queue=${name} sharded=${sharded} changes=${changes} changed=${changed} deadLetters=${deadLetters} />
+    <${Messages} queue=${name} depth=${queue.depth} ...${{ sharded, changes, changed, deadLetters }} />
     ${deadLetters && consumers}
     <div class="pair">
       <${Card} title="Depth">

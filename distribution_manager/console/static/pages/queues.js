@@ -1,15 +1,16 @@
 // The list of queues, with those in trouble first.
 // Invariant: the browser has one page of it, however many queues there are.
 
-import { may, post } from "../api.js";
-import { counted, duration, number, rate, sum } from "../format.js";
-import { useActivity, useLive } from "../live.js";
+import { get, post } from "../api.js";
+import { unusableQueues } from "../cluster.js";
+import { capital, counted, duration, number, rate, sum, withMore } from "../format.js";
+import { useActivity, useLive, useLoaded } from "../live.js";
 import { FormDialog, openDialog } from "../parts/dialogs.js";
 import {
-  Facts, Field, Heading, Icon, Pager, Problem, isTopic, queueLink, stateBadge, toneOf,
+  Button, Facts, Field, Heading, Icon, Pager, Problem, isTopic, queueLink, stateBadge, toneOf,
 } from "../parts/elements.js";
 import { PAGE_ROWS, Table } from "../parts/table.js";
-import { Plus, html, useRef, useState } from "../vendor/libraries.js";
+import { Plus, html, useEffect, useRef, useState } from "../vendor/libraries.js";
 
 const RANKS = {
   All: null,
@@ -17,6 +18,7 @@ const RANKS = {
   Oldest: (queue) => queue.oldest_s,
   Busiest: (queue) => queue.per_second.operations,
 };
+const SHARES_PAUSE_MS = 5_000;
 let lastView = { rank: "All", search: "", page: 0 }; // for whoever comes back from a queue
 
 export const ratesOf = (activity, name) => activity?.queues.find((queue) => queue.name === name)?.per_second;
@@ -35,27 +37,26 @@ export function Queues({ cluster }) {
   const activity = useActivity(shown.current);
   const which = RANKS[rank] ? { queues: ranked(activity, RANKS[rank]).join() } : { search, page };
   const list = useLive("queues", { ...which, troubles: 1 });
-  const { queues, troubles, matches = 0 } = list.value ?? {};
+  const { queues, troubles } = list.value ?? {};
   shown.current = queues?.map((queue) => queue.name);
+  const shares = useShares(queues ?? []);
   const total = (counter) => number(activity && sum(activity.managers.map((one) => one.per_second?.[counter] ?? 0)));
-  const pages = Math.max(1, Math.ceil(matches / PAGE_ROWS));
-  const turn = (to) => () => setView({ ...view, page: to });
   return html`
     <${Heading} title="Queues" about="Backlog, throughput and placement of each queue.">
-      ${may("administer") && html`
-        <button class="primary" onClick=${() => openDialog(html`<${NewQueue} cluster=${cluster} />`)}>
-          <${Icon} of=${Plus} />Create queue
-        </button>`}
+      <${Button} needs="administer" class="primary" onClick=${() => openDialog(html`<${NewQueue} cluster=${cluster} />`)}>
+        <${Icon} of=${Plus} />Create queue
+      <//>
     <//>
     <${Facts} kind="figures" of=${{
       Queues: number(cluster.queue_count),
-      "In trouble": inTrouble(troubles),
+      "In trouble": inTrouble(troubles, unusableQueues(cluster)),
       "Sent per second": total("sent"),
       "Received per second": total("received"),
       "Deleted per second": total("deleted"),
       "Failed requests/s": total("failed"),
     }} />
     <${Problem} error=${list.error} />
+    <${Unusable} cluster=${cluster} />
     <${Troubles} of=${troubles} />
     <section class="card">
       <header>
@@ -68,18 +69,58 @@ export function Queues({ cluster }) {
             </button>`)}
         </div>
       </header>
-      <${Table} label="Queues" partial columns=${columns(cluster, activity)}
+      <${Table} label="Queues" partial columns=${columns(cluster, activity, shares)}
         rows=${RANKS[rank] && !activity ? null : queues}
         empty=${cluster.queue_count ? "No queue matches." : "There are no queues yet."} />
-      <${Pager} text="${counted(matches, "queue")}, page ${page + 1} of ${number(pages)}"
-        previous=${page > 0 && turn(page - 1)} next=${page + 1 < pages && turn(page + 1)} />
-    </section>`;
+      ${RANKS[rank]
+        ? html`<footer><small>The ${rank.toLowerCase()} queues, ${PAGE_ROWS} at most</small></footer>`
+        : html`<${Pages} noun="queue" list=${list} page=${page} turn=${(to) => setView({ ...view, page: to })} />`}
+    </section>
+    ${troubles?.notices.length > 0 && html`<small>Troubles may be missed: ${troubles.notices.join("; ")}.</small>`}`;
 }
 
-function inTrouble(troubles) {
-  const worst = troubles?.queues[0]?.trouble.state;
-  if (!worst) return number(troubles?.queues.length);
-  return html`<span class="toned ${toneOf(worst)}">${number(troubles.queues.length)}${troubles.more && "+"}</span>`;
+// The pages of /admin/queues. If the list has shrunk, it turns back to the last one.
+export function Pages({ noun, list, page, turn }) {
+  const matches = list.value?.matches;
+  const pages = Math.max(1, Math.ceil((matches ?? 0) / PAGE_ROWS));
+  useEffect(() => void (!list.stale && page >= pages && turn(pages - 1)), [list.stale, page, pages]);
+  return html`
+    <${Pager} text="${counted(matches, noun)}, page ${page + 1} of ${number(pages)}"
+      previous=${page > 0 && (() => turn(page - 1))} next=${page + 1 < pages && (() => turn(page + 1))} />`;
+}
+
+// A queue may be in both counts, so together they give only a lower bound.
+function inTrouble(troubles, unusable) {
+  const count = Math.max(troubles?.queues.length ?? 0, unusable);
+  if (!count) return number(troubles?.queues.length);
+  const more = troubles?.more || (unusable > 0 && troubles?.queues.length > 0);
+  const tone = unusable ? "bad" : toneOf(troubles.queues[0].trouble.state);
+  return html`<span class="toned ${tone}">${number(count)}${more && "+"}</span>`;
+}
+
+export const Unusable = ({ cluster }) => cluster.verdicts?.filter((one) => one.state !== "available").map((one) => html`
+  <p class="note ${toneOf(one.state)}">
+    <strong>${capital(one.state)}: ${withMore(one.queues, one.count)}</strong><br />${capital(one.reason)}. ${one.advice}
+  </p>`);
+
+// Whose messages are in the dead-letter queues that these queues share. Only the first step of each count is taken.
+function useShares(queues) {
+  const shared = queues.filter((one) => one.shares_dead_letter_queue && one.dead_letters > 0);
+  const names = [...new Set(shared.map((one) => one.dead_letter_queue))].sort();
+  async function count(signal) {
+    const steps = new Map();
+    for (const queue of names) steps.set(queue, await get("messages/causes", { queue }, { signal }));
+    return steps;
+  }
+  return useLoaded(count, names.join(), SHARES_PAUSE_MS).value;
+}
+
+function deadLetters({ name, dead_letters, dead_letter_queue, shares_dead_letter_queue }, shares) {
+  if (!dead_letters || !shares_dead_letter_queue) return dead_letters > 0 && counted(dead_letters, "dead letter");
+  const step = shares?.get(dead_letter_queue);
+  const own = step?.groups.find((group) => group.source === name)?.count;
+  if (!own) return Boolean(step?.cursor) && "Shared dead letters";
+  return `${step.cursor ? "≥ " : ""}${counted(own, "dead letter")}`;
 }
 
 // The most urgent one.
@@ -89,20 +130,21 @@ function Troubles({ of }) {
     <p class="note ${toneOf(first.trouble.state)}">
       <strong>${first.name}</strong>: ${first.trouble.problem}
       ${others.length > 0 && ` · ${counted(others.length, "more queue is", "more queues are")} in trouble`}
+      ${of.more && ", and others that are not listed first"}
     </p>`;
 }
 
 // A queue that cannot be used has a worse problem than its consumers.
-function state({ verdict, trouble, dead_letters, dead_letter_queue }) {
+function state(queue, shares) {
+  const { verdict, trouble, dead_letter_queue } = queue;
   const availability = verdict?.state ?? "unknown";
-  const link = dead_letter_queue && (dead_letters > 0 || trouble?.state === "failing") && html`
-    <a href="#/queues/${encodeURIComponent(dead_letter_queue)}" title=${dead_letter_queue}>
-      ${dead_letters ? counted(dead_letters, "dead letter") : "Dead letters"}
-    </a>`;
+  const text = deadLetters(queue, shares) || (trouble?.state === "failing" && "Dead letters");
+  const link = dead_letter_queue && text && html`
+    <a href="#/queues/${encodeURIComponent(dead_letter_queue)}" title=${dead_letter_queue}>${text}</a>`;
   return html`${stateBadge(trouble && availability !== "unavailable" ? trouble.state : availability)}${link}`;
 }
 
-function columns(cluster, activity) {
+function columns(cluster, activity, shares) {
   const now = (counter) => ({ value: ({ name }) => ratesOf(activity, name)?.[counter], show: number, kind: "number" });
   const lately = (counter) => ({ value: (queue) => queue.per_second?.[counter], show: rate, kind: "number" });
   function place(name) {
@@ -117,7 +159,7 @@ function columns(cluster, activity) {
   }
   return [
     { title: "Name", value: "name", show: queueLink, kind: "name" },
-    { title: "State", value: (queue) => queue, show: state },
+    { title: "State", value: (queue) => queue, show: (queue) => state(queue, shares), kind: "state" },
     { title: "Messages", value: "depth", show: number, kind: "number" },
     { title: "In flight", value: "in_flight", show: number, kind: "number" },
     { title: "Oldest", value: oldest, kind: "number" },

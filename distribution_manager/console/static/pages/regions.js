@@ -1,6 +1,6 @@
 // The page on which a failover is watched: each region with what it serves, the round trips between them, and events.
 
-import { clock, milliseconds, number, percent, sum } from "../format.js";
+import { counted, milliseconds, number, percent, sum, time } from "../format.js";
 import { useActivity, useLive, useSamples } from "../live.js";
 import { Chart } from "../parts/chart.js";
 import { Card, Facts, Heading, Timeline, stateBadge, toneOf } from "../parts/elements.js";
@@ -9,10 +9,11 @@ import { Table } from "../parts/table.js";
 import { html } from "../vendor/libraries.js";
 import { DrainButton } from "./moves.js";
 
+const EVENTS_MAX = 50; // as in admin/monitoring/failure_log.py
+
 export function Regions({ cluster }) {
   const [requests, clusters] = [useSamples(useActivity()), useSamples(cluster)];
   const lines = (valueOf) => cluster.regions.map(({ name }) => [name, (sample) => valueOf(sample, name)]);
-  const events = cluster.events.map((event) => ({ ...event, when: clock(event.at) }));
   return html`
     <${Heading} title="Regions" about="Who serves the queues right now." />
     <div class="regions">
@@ -23,12 +24,22 @@ export function Regions({ cluster }) {
       <${Card} title="Primaries"><${Chart} samples=${clusters} lines=${lines(primariesIn)} /><//>
       <${Card} title="Requests per second"><${Chart} samples=${requests} lines=${lines(requestsIn)} /><//>
       <${Latencies} cluster=${cluster} />
-      <${Card} title="Recent events">
-        ${events.length
-          ? html`<${Timeline} label="Events" events=${events} />`
-          : html`<p class="empty">Nothing has failed or moved since you opened the console.</p>`}
-      <//>
+      <${Events} cluster=${cluster} />
     </div>`;
+}
+
+function Events({ cluster: { events, moves = [], watched_since_ms, answered_by } }) {
+  const changed = ({ at_ms, name, state }) => (
+    state === "up" ? { at_ms, tone: "good", text: `${name} is up` } : { at_ms, tone: "bad", text: `${name} went down` });
+  const moved = ({ at_ms, region, count }) => (
+    { at_ms, tone: "info", text: `${counted(count, "primary", "primaries")} moved to ${region}` });
+  const all = [...events.map(changed), ...moves.map(moved)].sort((one, other) => other.at_ms - one.at_ms);
+  const shown = all.slice(0, EVENTS_MAX).map((event) => ({ ...event, when: time(event.at_ms).slice(5, -4) }));
+  return html`
+    <${Card} title="Recent events" tools=${all.length >= EVENTS_MAX && html`<small>The last ${EVENTS_MAX}</small>`}>
+      ${all.length ? html`<${Timeline} label="Events" events=${shown} />` : html`<p class="empty">None.</p>`}
+      <footer><small>Failures are known since ${answered_by} started, at ${time(watched_since_ms)}.</small></footer>
+    <//>`;
 }
 
 const primariesIn = ({ regions }, name) => regions.find((region) => region.name === name)?.primaries;

@@ -6,7 +6,7 @@ import { number, time } from "../format.js";
 import { useLive, useLoaded } from "../live.js";
 import { Body, indented } from "../parts/body.js";
 import { Dialog, openDialog } from "../parts/dialogs.js";
-import { Badge, Card, Facts, Problem, queueLink } from "../parts/elements.js";
+import { Badge, Card, Facts, Folded, Problem, queueLink } from "../parts/elements.js";
 import { Table } from "../parts/table.js";
 import { html } from "../vendor/libraries.js";
 
@@ -32,7 +32,7 @@ export function Settings({ queue, settings: { value, error } }) {
       <${Card} title="Subscribers" tools=${html`<small>${originals}</small>`}>
         <${Table} label="Subscribers" rows=${subscribers} columns=${[
           { title: "Queue", value: "name", show: queueLink, kind: "name" },
-          { title: "Filter", value: filterText, kind: "text" },
+          { title: "Filter", value: filterText, show: (text) => html`<${Folded} text=${text} />`, kind: "text" },
         ]} />
       <//>`}
     ${tags.length > 0 && html`

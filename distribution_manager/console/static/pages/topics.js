@@ -2,19 +2,17 @@
 // Model: the admin API calls a topic topic:NAME. These pages and their addresses use NAME, as SNS's clients do.
 // Invariant: they offer nothing that only a queue can do.
 
-import { may } from "../api.js";
-import { counted, milliseconds, number } from "../format.js";
+import { milliseconds, number } from "../format.js";
 import { useActivity, useLive } from "../live.js";
-import { openDialog } from "../parts/dialogs.js";
 import {
-  Card, Facts, Heading, Icon, Pager, Problem, TOPIC_PREFIX, Verdict, queueLink, stateBadge, topicLink,
+  Card, Facts, Folded, Heading, Problem, TOPIC_PREFIX, Verdict, queueLink, stateBadge, topicLink,
 } from "../parts/elements.js";
-import { PAGE_ROWS, Table } from "../parts/table.js";
-import { ArrowLeftRight, html, useRef, useState } from "../vendor/libraries.js";
+import { Table } from "../parts/table.js";
+import { html, useRef, useState } from "../vendor/libraries.js";
 import { History } from "./history.js";
-import { Promote } from "./moves.js";
+import { PromoteButton } from "./moves.js";
 import { Replicas } from "./queue.js";
-import { oldest, ratesOf } from "./queues.js";
+import { Pages, Unusable, oldest, ratesOf } from "./queues.js";
 import { Settings, useSettings } from "./settings.js";
 
 const STUCK_S = 10; // a copy for a queue that works leaves within a few round trips
@@ -33,13 +31,12 @@ export function Topics({ cluster }) {
   const shown = useRef([]);
   const activity = useActivity(shown.current);
   const list = useLive("queues", { topics: 1, search, page });
-  const { queues: topics, matches = 0 } = list.value ?? {};
+  const topics = list.value?.queues;
   shown.current = topics?.map((topic) => topic.name);
-  const pages = Math.max(1, Math.ceil(matches / PAGE_ROWS));
-  const turn = (to) => () => setView({ search, page: to });
   return html`
     <${Heading} title="Topics" about="Each copies what is published to the queues that have subscribed." />
     <${Problem} error=${list.error} />
+    <${Unusable} cluster=${cluster} />
     <section class="card">
       <header>
         <input type="search" aria-label="Find a topic" placeholder="Find a topic" maxlength="256" value=${search}
@@ -55,8 +52,7 @@ export function Topics({ cluster }) {
         { title: "Published/s", value: ({ name }) => ratesOf(activity, name)?.sent, show: number, kind: "number" },
         { title: "Primary", value: ({ primary }) => cluster.node(primary).region },
       ]} />
-      <${Pager} text="${counted(matches, "topic")}, page ${page + 1} of ${number(pages)}"
-        previous=${page > 0 && turn(page - 1)} next=${page + 1 < pages && turn(page + 1)} />
+      <${Pages} noun="topic" list=${list} page=${page} turn=${(to) => setView({ search, page: to })} />
     </section>`;
 }
 
@@ -75,10 +71,7 @@ export function Topic({ cluster, name: title }) {
   const regions = topic.shadows.map((node) => cluster.node(node).region).sort();
   return html`
     <${Heading} title=${title} about=${name.endsWith(".fifo") ? "FIFO topic" : "Standard topic"}>
-      ${may("operate") && regions.length > 0 && html`
-        <button onClick=${() => openDialog(html`<${Promote} queue=${name} regions=${regions} />`)}>
-          <${Icon} of=${ArrowLeftRight} />Promote
-        </button>`}
+      ${regions.length > 0 && html`<${PromoteButton} queue=${name} regions=${regions} />`}
     <//>
     <${Problem} error=${found.error} />
     <${Verdict} of=${topic.verdict} />
@@ -112,7 +105,7 @@ function Subscriptions({ topic, subscriptions }) {
       : topic.denying_subscribers.includes(row.queue) ? "denied" : stateOf(row),
   }));
   const filter = (text, { filters_body, raw }) => (text
-    ? html`${filters_body ? "Body: " : "Attributes: "}<code>${text}</code>`
+    ? html`${filters_body ? "Body: " : "Attributes: "}<${Folded} text=${text} />`
     : raw === undefined ? "–" : "All messages");
   return html`
     <${Card} title="Subscriptions">

@@ -1,23 +1,19 @@
-// Dialogs, and the line that confirms an act.
+// Dialogs.
 // Model: one dialog is open at most. It is the browser's own, which holds the focus and gives it back.
+// Invariant: a dialog that destroys something names the cluster.
 
-import { X, html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/libraries.js";
+import { session } from "../api.js";
+import { X, html, useLayoutEffect, useRef, useState } from "../vendor/libraries.js";
 import { Icon, Problem } from "./elements.js";
+import { tell, warn } from "./notices.js";
 
-const TOLD_MS = 6_000;
-
-export let openDialog, tell;
+export let openDialog;
 export const closeDialog = () => openDialog(null);
 
 export function Overlays() {
   const [dialog, setDialog] = useState(null);
-  const [told, setTold] = useState("");
-  [openDialog, tell] = [setDialog, setTold];
-  useEffect(() => {
-    const timer = setTimeout(() => setTold(""), TOLD_MS);
-    return () => clearTimeout(timer);
-  }, [told]);
-  return html`${dialog}<p class="toast" role="status">${told}</p>`;
+  openDialog = setDialog;
+  return dialog;
 }
 
 export function Dialog({ title, wide, children }) {
@@ -60,7 +56,7 @@ export function useSubmit(act) {
 }
 
 // If `act` returns a sentence, the dialog closes and the sentence is told.
-export function FormDialog({ title, verb, danger, act, children }) {
+export function FormDialog({ title, verb, danger, wide, act, children }) {
   const form = useRef();
   const { onSubmit, busy, error } = useSubmit(async (values) => {
     try {
@@ -69,13 +65,14 @@ export function FormDialog({ title, verb, danger, act, children }) {
       if (done) tell(done);
     } catch (error) {
       if (form.current) throw error;
-      tell(`${title}: ${error.message}`); // the dialog was closed meanwhile
+      warn(`${title}: ${error.message}`); // the dialog was closed meanwhile
     }
   });
   return html`
-    <${Dialog} title=${title}>
+    <${Dialog} title=${title} wide=${wide}>
       <form class="stack" ref=${form} onSubmit=${onSubmit}>
         ${children}
+        ${danger && html`<p class="note warn">On the cluster <strong>${session.cluster}</strong></p>`}
         <${Problem} error=${error} />
         <div class="row end">
           <button type="button" onClick=${closeDialog}>${busy ? "Hide" : "Cancel"}</button>

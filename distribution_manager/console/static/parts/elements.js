@@ -1,13 +1,17 @@
 // Small parts of pages. Invariant: a state is told by a word, and never by its colour alone.
 
-import { capital } from "../format.js";
+import { may, session } from "../api.js";
+import { capital, clock, number } from "../format.js";
 import { h, html, useEffect, useId } from "../vendor/libraries.js";
+import { tell } from "./notices.js";
 
+const UNFOLDED_CHARACTERS_MAX = 200;
 const TONES = {
   good: ["up", "passed", "kept", "ok", "available", "subscribed"],
   warn: [
     "degraded", "draining", "without a manager", "inconclusive", "not shown", "silent", "delayed", "blocked", "full",
-    "unknown", "behind", "paused", "no-consumer", "stuck", "missing-queue", "denied",
+    "unknown", "behind", "paused", "no-consumer", "stuck", "missing-queue", "denied", "drained",
+    "partly drained",
   ],
   bad: ["unreachable", "quarantined", "failed", "broken", "refused", "unavailable", "failing", "never-deleted"],
   info: ["running", "in-flight"],
@@ -39,7 +43,7 @@ export function Heading({ title, about, children }) {
 }
 
 export const Card = ({ title, tools, children }) => html`
-  <section class="card">
+  <section class="card" tabindex="-1">
     <header><h2>${title}</h2>${tools && html`<div class="row">${tools}</div>`}</header>
     ${children}
   </section>`;
@@ -64,9 +68,30 @@ export function Field({ label, hint, options, tag = options ? "select" : "input"
     </div>`;
 }
 
-// A disabled button would lose the keyboard's focus.
-export const Button = ({ off, onClick, ...rest }) => html`
-  <button type="button" aria-disabled=${Boolean(off)} onClick=${() => off || onClick()} ...${rest} />`;
+// `needs`: a role. Without it, the button says so. A disabled button would lose the keyboard's focus.
+export function Button({ off, needs = "look", onClick, ...rest }) {
+  const lack = may(needs) ? undefined : `This needs the role ${needs}. You have the role ${session.role}.`;
+  const click = () => (lack ? tell(lack) : off || onClick());
+  return html`<button type="button" aria-disabled=${Boolean(off || lack)} title=${lack} onClick=${click} ...${rest} />`;
+}
+
+// A long text shows its beginning, until it is opened.
+export const Folded = ({ text }) => (text.length <= UNFOLDED_CHARACTERS_MAX ? html`<code>${text}</code>` : html`
+  <details>
+    <summary><code>${text.slice(0, UNFOLDED_CHARACTERS_MAX / 2)}…</code> (${number(text.length)} characters)</summary>
+    <code>${text}</code>
+  </details>`);
+
+// For what is loaded once, and does not follow the queue. `held`: its messages then. `depth`: now.
+export function Age({ at, held, depth, label, renew }) {
+  const changed = depth != null && held !== depth;
+  return html`
+    <p class="row age">
+      <small>As of ${clock(at)} UTC</small>
+      ${changed && html`<${Badge} tone="warn">Out of date: ${number(held)} then, ${number(depth)} now<//>`}
+      <${Button} aria-label="Refresh ${label}" onClick=${renew}>Refresh<//>
+    </p>`;
+}
 
 export const Pager = ({ text, previous, next }) => html`
   <footer>

@@ -2,10 +2,11 @@
 // Model: a column has a `title`, a `value` (a field's name, or a function of the row), and perhaps `show(value, row)`
 // and a `kind` for its style. `id`: the value that tells rows apart, so that the focus stays with a row that moves.
 // Invariant: a table that has only one page of a longer list (`partial`) does not sort. That would mislead.
+// No cell leaves the screen: a table that is too wide shows each row as a block.
 
 import {
   ArrowDown, ArrowUp, createPaginatedRowModel, createSortedRowModel, html, rowPaginationFeature, rowSortingFeature,
-  sortFn_basic, tableFeatures, useMemo, useTable,
+  sortFn_basic, tableFeatures, useLayoutEffect, useMemo, useRef, useState, useTable,
 } from "../vendor/libraries.js";
 import { Icon, Pager } from "./elements.js";
 
@@ -19,6 +20,24 @@ const features = tableFeatures({
 });
 
 const valueOf = ({ value }, row) => (typeof value === "function" ? value(row) : row[value]);
+
+// Whether the table in `frame` needs more width than there is.
+function useTooWide(frame) {
+  const [{ needed, width }, setWidths] = useState({ needed: 0, width: 0 });
+  function measure() {
+    const { scrollWidth, clientWidth } = frame.current ?? {};
+    const overflows = scrollWidth > Math.max(clientWidth, needed);
+    if (overflows || (needed && clientWidth && clientWidth !== width)) {
+      setWidths({ needed: overflows ? scrollWidth : needed, width: clientWidth });
+    }
+  }
+  useLayoutEffect(() => {
+    measure();
+    addEventListener("resize", measure);
+    return () => removeEventListener("resize", measure);
+  });
+  return needed > width;
+}
 
 export function Table({ label, columns, rows, id = "name", empty, partial }) {
   const definitions = useMemo(() => columns.map((column) => ({
@@ -34,11 +53,15 @@ export function Table({ label, columns, rows, id = "name", empty, partial }) {
     autoResetPageIndex: false,
     initialState: { pagination: { pageIndex: 0, pageSize: PAGE_ROWS } },
   }, (state) => state);
+  const frame = useRef();
+  const stacked = useTooWide(frame);
+  const beyond = rows?.length > 0 && table.state.pagination.pageIndex >= table.getPageCount();
+  useLayoutEffect(() => void (beyond && table.lastPage()), [beyond]);
   if (!rows?.length) return html`<p class="empty">${rows ? empty : "Loading…"}</p>`;
   const previous = table.getCanPreviousPage() && (() => table.previousPage());
   const next = table.getCanNextPage() && (() => table.nextPage());
   return html`
-    <div class="scroll" role="group" aria-label=${label} tabindex="0">
+    <div class=${stacked ? "frame stacked" : "frame"} ref=${frame}>
       <table aria-label=${label}>
         <thead><tr>${columns.map((column) => header(column, table.getColumn(column.title)))}</tr></thead>
         <tbody>
@@ -65,5 +88,6 @@ function header({ title, kind }, column) {
 
 function cell(column, row) {
   const value = valueOf(column, row);
-  return html`<td class=${column.kind}>${column.show ? column.show(value, row) : (value ?? "–")}</td>`;
+  const shown = column.show ? column.show(value, row) : (value ?? "–");
+  return html`<td class=${column.kind} data-title=${column.title}>${shown}</td>`;
 }
