@@ -1,8 +1,9 @@
 // Acts on the messages that match, and their export.
-// Model: as cli/queues/messages.py. The page asks for one step after the other; to pause is to ask for none. A dry run comes
-// first, unless the act is on a `group` of causes.js, whose `count` is known. The tab remembers the place of an act, so
-// that it can go on after a reload or a new sign-in.
-// Invariant: all steps of an act have one job id, also those that are repeated. So each message is acted on once.
+// Model: as cli/queues/messages.py. The page asks for one step after the other; to pause is to ask for none. A dry run
+// comes first, unless the act is on a group of causes.js, which is counted already. The tab remembers the place of an
+// act, so that it can go on after a reload or a new sign-in.
+// Invariants: all steps of an act have one job id, also those that are repeated. So each message is acted on once.
+// An act reaches no message that came after its `bound` was taken, and no more than the `most` that were confirmed.
 
 import { get, post, randomHex, session } from "../api.js";
 import { capital, counted, number, time } from "../format.js";
@@ -26,6 +27,7 @@ const LEFT_OUT = {
   without_source: "without a queue to go back to",
   gone: "had just left the queue",
 };
+const LATER = "Messages that arrive after the count are left alone.";
 const START = { cursor: "0", held: 0, examined: 0, done: 0, in_flight: 0, without_source: 0, gone: 0 };
 const EXPORT_PAGE_MESSAGES = 1_000;
 const EXPORT_BYTES_MAX = 256 * 2 ** 20;
@@ -35,11 +37,16 @@ export const RATE_DEFAULT = "100";
 export const RateField = ({ rate, setRate }) => html`
   <${Field} label="Rate" options=${RATES} value=${rate} onChange=${(event) => setRate(event.target.value)} />`;
 
+export const newJob = (queue, act) => ({ queue, act, job: randomHex(16), bodies: 1 });
+
+export function purge(queue, changed) {
+  openDialog(html`<${DryRun} title="Purge ${queue}" job=${newJob(queue, "delete")} rate="" changed=${changed} />`);
+}
+
 export function ActButtons({ queue, filter, rate = "", changed, off }) {
   function begin(act) {
     const count = ({ to }) => {
-      openDialog(html`
-        <${DryRun} job=${{ queue, ...filter, act, to, job: randomHex(16), bodies: 1 }} ...${{ rate, changed }} />`);
+      openDialog(html`<${DryRun} job=${{ ...newJob(queue, act), ...filter, to }} rate=${rate} changed=${changed} />`);
     };
     if (!ACTS[act].needsTarget) return count({});
     openDialog(html`
@@ -54,11 +61,11 @@ export function ActButtons({ queue, filter, rate = "", changed, off }) {
 }
 
 export function reopenAct(queue, changed) {
-  const { job, group, place } = JSON.parse(sessionStorage.getItem("act")) ?? {};
-  if (job?.queue === queue) openDialog(html`<${Act} job=${job} group=${group} from=${place} changed=${changed} />`);
+  const { job, facts, place } = JSON.parse(sessionStorage.getItem("act")) ?? {};
+  if (job?.queue === queue) openDialog(html`<${Act} job=${job} facts=${facts} from=${place} changed=${changed} />`);
 }
 
-// Calls `step(cursor)` until the queue ends, and adds up the counts. An error pauses.
+// Calls `step(place)` until the queue ends, and adds up the counts. An error pauses.
 // `settled()`: a promise of the place once the step that is under way has ended.
 function useSteps(step, from) {
   const [{ place, busy, error }, setState] = useState({ place: from ?? START });
@@ -67,7 +74,7 @@ function useSteps(step, from) {
   useLayoutEffect(() => {
     if (paused || busy || !place.cursor) return;
     setState({ place, busy: true });
-    const stepping = step(place.cursor).then((answer) => after(place, answer));
+    const stepping = step(place).then((answer) => after(place, answer));
     last.current = stepping.catch(() => place);
     stepping.then((next) => setState({ place: next }), (error) => {
       setPaused(true);
@@ -83,13 +90,14 @@ function after(place, { cursor, waiting, ...answer }) {
   return { ...Object.fromEntries(sums), cursor, waiting, held: place.held || answer.held };
 }
 
-async function actStep(job, cursor) {
-  const answer = await post("messages", { ...job, cursor });
-  return job.id && answer.done ? { ...answer, cursor: null } : answer;
+async function actStep(job, { cursor, done }) {
+  const most = job.id ? 1 : job.most;
+  const answer = await post("messages", { ...job, cursor, most: most && most - done });
+  return done + answer.done >= most ? { ...answer, cursor: null } : answer;
 }
 
-function Scope({ of, group }) {
-  const filters = group?.facts ?? {
+function Scope({ of, facts }) {
+  const filters = facts ?? {
     Id: of.id,
     "Body contains": of.body,
     Attribute: of.attributes && Object.entries(JSON.parse(of.attributes))[0].join("="),
@@ -125,20 +133,25 @@ function Progress({ steps: { place, paused, ended, error, toggle }, label, done,
     </div>`;
 }
 
-function DryRun({ job, rate: chosen, changed }) {
+function DryRun({ job, title = `${capital(job.act)} messages`, rate: chosen, changed }) {
   const [rate, setRate] = useState(chosen);
-  const steps = useSteps((cursor) => actStep({ ...job, dry_run: 1 }, cursor));
+  const bound = useRef();
+  const steps = useSteps(async (place) => {
+    bound.current ??= (await get("queues/contents", { queue: job.queue })).bound;
+    return actStep({ ...job, bound: bound.current, dry_run: 1 }, place);
+  });
+  const confirmed = { ...job, bound: bound.current, most: steps.place.done, rate: rate || undefined };
   const start = {
     class: job.act === "delete" ? "danger" : "primary",
     off: !steps.ended || !steps.place.done,
-    onClick: () => openDialog(html`<${Act} job=${{ ...job, rate: rate || undefined }} changed=${changed} />`),
+    onClick: () => openDialog(html`<${Act} job=${confirmed} changed=${changed} />`),
     children: steps.ended ? `${capital(job.act)} ${counted(steps.place.done, "message")}` : "Counting…",
   };
   // no Pause here: a click that was meant for it could hit the button that starts the act
   const toggle = steps.error ? steps.toggle : start;
   return html`
-    <${Dialog} title="${capital(job.act)} messages">
-      <p>${ACTS[job.act].about} ${!job.id && "Matches that arrive before you start are included."}</p>
+    <${Dialog} title=${title}>
+      <p>${ACTS[job.act].about} ${!job.id && LATER}</p>
       <${Scope} of=${job} />
       ${!job.id && html`<${RateField} rate=${rate} setRate=${setRate} />`}
       <${Progress} steps=${{ ...steps, toggle }} label="Dry run" done="would be ${ACTS[job.act].done}" leave="Cancel"
@@ -146,25 +159,25 @@ function DryRun({ job, rate: chosen, changed }) {
     <//>`;
 }
 
-export function ConfirmAct({ job, group, changed }) {
-  const start = () => openDialog(html`<${Act} job=${job} group=${group} changed=${changed} />`);
+export function ConfirmAct({ job, facts, changed }) {
+  const start = () => openDialog(html`<${Act} job=${job} facts=${facts} changed=${changed} />`);
   return html`
     <${Dialog} title="${capital(job.act)} messages">
-      <p>${ACTS[job.act].about} Matches that have arrived since the count are included.</p>
-      <${Scope} of=${job} group=${group} />
+      <p>${ACTS[job.act].about} ${LATER}</p>
+      <${Scope} of=${job} facts=${facts} />
       <div class="row end">
         <button onClick=${closeDialog}>Cancel</button>
         <button class=${job.act === "delete" ? "danger" : "primary"} onClick=${start}>
-          ${capital(job.act)} ${!group.exact && "at least "}${counted(group.count, "message")}
+          ${capital(job.act)} ${counted(job.most, "message")}
         </button>
       </div>
     <//>`;
 }
 
-export function Act({ job, group, from, changed }) {
-  const steps = useSteps((cursor) => actStep(job, cursor), from);
+export function Act({ job, facts, from, changed }) {
+  const steps = useSteps((place) => actStep(job, place), from);
   useLayoutEffect(() => {
-    if (!steps.ended) sessionStorage.setItem("act", JSON.stringify({ job, group, place: steps.place }));
+    if (!steps.ended) sessionStorage.setItem("act", JSON.stringify({ job, facts, place: steps.place }));
     return () => sessionStorage.removeItem("act");
   }, [steps.place]);
   useLayoutEffect(() => () => void steps.settled().then(changed), []);
@@ -174,9 +187,9 @@ export function Act({ job, group, from, changed }) {
   });
   return html`
     <${Dialog} title="${capital(job.act)} messages">
-      <${Scope} of=${job} group=${group} />
+      <${Scope} of=${job} facts=${facts} />
       <${Progress} steps=${steps} label=${capital(job.act)} done=${ACTS[job.act].done} leave=${!steps.ended && "Stop"}
-        expected=${group?.exact && group.count}
+        expected=${job.most}
         last=${{ class: "primary", onClick: closeDialog, children: "Done" }} />
       ${!steps.ended && html`<small>Stopping loses nothing: the other messages stay where they are.</small>`}
     <//>`;
@@ -185,7 +198,7 @@ export function Act({ job, group, from, changed }) {
 export function Export({ queue, filter }) {
   const file = useRef(new Blob());
   const link = useRef(document.createElement("a")).current;
-  const steps = useSteps(async (cursor) => {
+  const steps = useSteps(async ({ cursor }) => {
     if (file.current.size > EXPORT_BYTES_MAX) throw new Error("too much for a browser: use shadowq messages export");
     const page = await get("messages", { queue, ...filter, cursor, bodies: 1, limit: EXPORT_PAGE_MESSAGES });
     file.current = new Blob([file.current, page.messages.map((message) => `${JSON.stringify(message)}\n`).join("")]);

@@ -1,8 +1,9 @@
 // A dead-letter queue's messages, grouped by source, function and error.
 // Model: as Totals in shadowq/admin/causes.py. The page adds up one step after the other, and shows the sums meanwhile.
-// Invariant: an act gets the attribute by which its group was counted, whatever the field says by then.
+// Invariant: an act gets the attribute by which its group was counted, whatever the field says by then, and
+// the bound that was taken before the count.
 
-import { get, may, randomHex } from "../api.js";
+import { get, may } from "../api.js";
 import { counted, number, sum, time } from "../format.js";
 import { useLoaded } from "../live.js";
 import { Body } from "../parts/body.js";
@@ -10,7 +11,7 @@ import { Dialog, openDialog } from "../parts/dialogs.js";
 import { Age, Button, Card, Facts, Field, Problem, queueLink } from "../parts/elements.js";
 import { Table } from "../parts/table.js";
 import { html, useState } from "../vendor/libraries.js";
-import { Act, ConfirmAct, RateField } from "./acts.js";
+import { Act, ConfirmAct, RateField, newJob } from "./acts.js";
 
 const GROUPS_KEPT_MAX = 1_000;
 const NOTHING = { groups: [], others: 0, examined: 0, cursor: "0" };
@@ -37,7 +38,8 @@ function added(totals, step) {
 }
 
 async function countAll(queue, by, signal, onStep) {
-  let totals = { ...NOTHING, by };
+  const { bound } = await get("queues/contents", { queue }, { signal });
+  let totals = { ...NOTHING, by, bound };
   while (totals.cursor) {
     const query = { queue, by, bodies: Number(may("read")), cursor: totals.cursor };
     totals = added(totals, await get("messages/causes", query, { signal }));
@@ -57,9 +59,10 @@ export function Causes({ queue, depth, changes, changed, rate, setRate }) {
   const by = totals?.by;
   // While the count goes on, rows move under the pointer. So a redrive then asks first, as a deletion always does.
   function begin(act, group) {
-    const job = { queue, act, cause: group.id, by, rate: rate || undefined, job: randomHex(16), bodies: 1 };
-    const shown = { facts: factsOf(group, by), count: group.count, exact: group.exact && !stale };
-    openDialog(html`<${act === "delete" || stale ? ConfirmAct : Act} job=${job} group=${shown} changed=${changed} />`);
+    const job = { ...newJob(queue, act), cause: group.id, by, rate: rate || undefined };
+    const bounded = { ...job, bound: totals.bound, most: group.count };
+    const dialog = act === "delete" || stale ? ConfirmAct : Act;
+    openDialog(html`<${dialog} job=${bounded} facts=${factsOf(group, by)} changed=${changed} />`);
   }
   const acts = (group) => html`
     <${Button} needs="operate" aria-label="Redrive group" off=${!group.source} onClick=${() => begin("redrive", group)}>

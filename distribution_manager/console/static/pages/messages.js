@@ -33,6 +33,8 @@ export function namedValue(text) {
   return [text.slice(0, at), text.slice(at + 1)];
 }
 
+export const namedValues = (lines) => lines.split("\n").filter((line) => line.trim()).map(namedValue);
+
 // The fields that have a value. White space around it comes from pasting.
 export const filledIn = (form) => [...new FormData(form)].map(([name, text]) => [name, text.trim()]).filter((one) => one[1]);
 

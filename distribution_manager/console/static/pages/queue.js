@@ -10,9 +10,11 @@ import {
 } from "../parts/elements.js";
 import { Table } from "../parts/table.js";
 import { Send, html, useState } from "../vendor/libraries.js";
+import { purge } from "./acts.js";
 import { Consumers } from "./consumers.js";
 import { History } from "./history.js";
-import { Messages, namedValue } from "./messages.js";
+import { DeleteButton } from "./manage.js";
+import { Messages, namedValues } from "./messages.js";
 import { PromoteButton } from "./moves.js";
 import { PauseButton, PauseNote } from "./pause.js";
 import { oldest, ratesOf } from "./queues.js";
@@ -50,11 +52,14 @@ export function Queue({ cluster, name }) {
   const regions = sharded
     ? cluster.regions.map((region) => region.name)
     : queue.shadows.map((node) => cluster.node(node).region).sort();
+  const target = { queue: name, settings: settings.value, changed };
   const send = () => openDialog(html`<${NewMessage} queue=${name} changed=${changed} />`);
   return html`
     <${Heading} title=${name} about=${about}>
       <${PauseButton} queue=${queue} sources=${sources} rate=${settings.value?.max_rate} changed=${changed} />
       ${queue.shadows.length > 0 && html`<${PromoteButton} queue=${name} regions=${regions} shards=${queue.shards} />`}
+      <${Button} needs="operate" class="risky" onClick=${() => purge(name, changed)}>Purge<//>
+      <${DeleteButton} target=${target} />
       <${Button} needs="operate" class="primary" onClick=${send}><${Icon} of=${Send} />Send message<//>
     <//>
     <${Problem} error=${found.error} />
@@ -81,7 +86,7 @@ export function Queue({ cluster, name }) {
       <//>
     </div>
     <${History} queue=${name} changed=${changed} />
-    <${Settings} queue=${name} settings=${settings} />
+    <${Settings} target=${target} error=${settings.error} />
     <${Replicas} cluster=${cluster} name=${name} sharded=${sharded} key=${sharded} />`;
 }
 
@@ -112,18 +117,29 @@ export function Replicas({ cluster, name, sharded }) {
     <//>`;
 }
 
+export const MessageFields = ({ name, rows }) => html`
+  <${Field} label="Body" name="body" tag="textarea" rows=${rows} required />
+  <${Field} label="Attributes" name="lines" tag="textarea" rows="2"
+    hint="One name=value in each line. With a type: amount:Number=5" />
+  <${Field} label="Group" name="group" required=${name.endsWith(".fifo")} />`;
+
+export function messageOf({ body, group, lines }) {
+  const typed = namedValues(lines).map(([left, value]) => {
+    const [name, type = "String"] = left.split(/:(.*)/);
+    return [name, { type, value }];
+  });
+  return { body, group, attributes: Object.fromEntries(typed) };
+}
+
 function NewMessage({ queue, changed }) {
   const [job] = useState(() => randomHex(16)); // a second try after an error sends no second message
-  async function send({ body, group, lines }) {
-    const attributes = Object.fromEntries(lines.split("\n").filter(Boolean).map(namedValue));
-    const { id } = await post("messages/send", { queue, job }, { body, group, attributes });
+  async function send(values) {
+    const { id } = await post("messages/send", { queue, job }, messageOf(values));
     changed();
     return `Message ${id} is sent.`;
   }
   return html`
     <${FormDialog} title="Send a message to ${queue}" verb="Send" act=${send}>
-      <${Field} label="Body" name="body" tag="textarea" rows="7" required />
-      <${Field} label="Attributes" name="lines" tag="textarea" rows="2" hint="One name=value in each line." />
-      <${Field} label="Group" name="group" required=${queue.endsWith(".fifo")} />
+      <${MessageFields} name=${queue} rows="7" />
     <//>`;
 }

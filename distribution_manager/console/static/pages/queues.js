@@ -11,6 +11,7 @@ import {
 } from "../parts/elements.js";
 import { PAGE_ROWS, Table } from "../parts/table.js";
 import { Plus, html, useEffect, useRef, useState } from "../vendor/libraries.js";
+import { namedValues } from "./messages.js";
 
 const RANKS = {
   All: null,
@@ -173,11 +174,11 @@ function columns(cluster, activity, shares) {
 }
 
 function NewQueue({ cluster }) {
-  async function create({ name, dead_letter_queue, receives, ...attributes }) {
-    const given = Object.fromEntries(Object.entries(attributes).filter(([, value]) => value));
-    await post("queues", { name }, { attributes: given, dead_letter_queue, receives_max: Number(receives) });
+  async function create({ name, dead_letter_queue, receives, lines, ...fields }) {
+    const attributes = Object.fromEntries([...Object.entries(fields).filter((one) => one[1]), ...namedValues(lines)]);
+    const made = await post("queues", { name }, { attributes, dead_letter_queue, receives_max: Number(receives) });
     location.hash = `#/queues/${name}`;
-    return `Queue ${name} is ready.`;
+    return made.created_dead_letter_queue ? `Queues ${name} and ${dead_letter_queue} are ready.` : `Queue ${name} is ready.`;
   }
   const regions = [["", "Automatic"], ...cluster.regions.map(({ name }) => [name, name])];
   return html`
@@ -187,8 +188,9 @@ function NewQueue({ cluster }) {
       <div class="pair">
         <${Field} label="Primary region" name="PreferredPrimaryRegion" options=${regions} />
         <${Field} label="Visibility timeout (s)" name="VisibilityTimeout" type="number" min="0" placeholder="30" />
-        <${Field} label="Dead-letter queue" name="dead_letter_queue" placeholder="None" />
+        <${Field} label="Dead-letter queue" name="dead_letter_queue" placeholder="None" hint="It is created if necessary." />
         <${Field} label="Maximum receives" name="receives" type="number" min="1" required defaultValue="10" />
       </div>
+      <${Field} label="Other attributes" name="lines" tag="textarea" rows="2" hint="One Name=value in each line." />
     <//>`;
 }

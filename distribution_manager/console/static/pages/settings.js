@@ -1,4 +1,4 @@
-// A queue's schedules, subscribers, tags and policy. What it does not have takes no room.
+// A queue's schedules, subscribers, attributes, tags and policy.
 // Invariant: a schedule's body is fetched only when somebody opens it, since managers log each look at bodies.
 
 import { get, may } from "../api.js";
@@ -6,11 +6,12 @@ import { number, time } from "../format.js";
 import { useLive, useLoaded } from "../live.js";
 import { Body, indented } from "../parts/body.js";
 import { Dialog, openDialog } from "../parts/dialogs.js";
-import { Badge, Card, Facts, Folded, Problem, queueLink } from "../parts/elements.js";
+import { Badge, Button, Card, Facts, Folded, Problem, queueLink } from "../parts/elements.js";
 import { Table } from "../parts/table.js";
 import { html } from "../vendor/libraries.js";
+import { AttributesAndTags, changeSchedule } from "./manage.js";
 
-const PAUSE_MS = 15_000; // the manager searches all queues for dead-letter sources
+const PAUSE_MS = 5_000; // the manager searches all queues for dead-letter sources
 
 export const useSettings = (queue) => useLive("queue-settings", { queue }, PAUSE_MS);
 
@@ -21,13 +22,13 @@ export function deadLetterMark({ value }) {
   return html`<${Badge} tone="warn">Dead-letter queue<//> of ${links}${more > 0 && ` and ${number(more)} more`} · `;
 }
 
-export function Settings({ queue, settings: { value, error } }) {
-  if (!value) return html`<${Problem} error=${error} />`;
-  const { schedules, subscribers, policy } = value;
-  const tags = Object.keys(value.tags).sort().map((name) => ({ name, text: value.tags[name] }));
-  const originals = value.keeps_originals ? "This queue keeps the originals." : "This queue keeps no originals.";
+// `target`: the `queue`'s name, its `settings`, and the function to call when they have `changed`.
+export function Settings({ target, error }) {
+  if (!target.settings) return html`<${Problem} error=${error} />`;
+  const { schedules, subscribers, policy, keeps_originals } = target.settings;
+  const originals = keeps_originals ? "This queue keeps the originals." : "This queue keeps no originals.";
   return html`
-    ${schedules.length > 0 && html`<${Schedules} queue=${queue} rows=${schedules} />`}
+    ${schedules.length > 0 && html`<${Schedules} target=${target} rows=${schedules} />`}
     ${subscribers.length > 0 && html`
       <${Card} title="Subscribers" tools=${html`<small>${originals}</small>`}>
         <${Table} label="Subscribers" rows=${subscribers} columns=${[
@@ -35,13 +36,7 @@ export function Settings({ queue, settings: { value, error } }) {
           { title: "Filter", value: filterText, show: (text) => html`<${Folded} text=${text} />`, kind: "text" },
         ]} />
       <//>`}
-    ${tags.length > 0 && html`
-      <${Card} title="Tags">
-        <${Table} label="Tags" rows=${tags} columns=${[
-          { title: "Key", value: "name", kind: "name text" },
-          { title: "Value", value: "text", kind: "text" },
-        ]} />
-      <//>`}
+    <${AttributesAndTags} target=${target} />
     ${policy && html`<${Card} title="Access policy"><pre tabindex="0">${indented(policy)}</pre><//>`}`;
 }
 
@@ -50,7 +45,10 @@ function filterText({ filter }) {
   return Object.entries(filter).map(condition).join(", and ") || "All messages";
 }
 
-function Schedules({ queue, rows }) {
+function Schedules({ target, rows }) {
+  const { queue } = target;
+  const change = (_, { name }) => html`
+    <${Button} needs="administer" aria-label="Change: ${name}" onClick=${() => changeSchedule(target, name)}>Change<//>`;
   const opener = (name) => html`
     <button class="link" onClick=${() => openDialog(html`<${Schedule} ...${{ queue, name }} />`)}>${name}</button>`;
   const next = (ms, { paused }) => (paused ? html`<${Badge} tone="warn">Paused<//>` : ms ? time(ms) : "–");
@@ -62,6 +60,7 @@ function Schedules({ queue, rows }) {
         { title: "Time zone", value: "time_zone" },
         { title: "Group", value: "group" },
         { title: "Next run", value: "next_ms", show: next },
+        { title: "Acts", show: change, kind: "acts" },
       ]} />
     <//>`;
 }

@@ -1,19 +1,24 @@
-// The list of topics, and one topic with its subscriptions.
+// The list of topics, and one topic.
 // Model: the admin API calls a topic topic:NAME. These pages and their addresses use NAME, as SNS's clients do.
 // Invariant: they offer nothing that only a queue can do.
 
+import { post } from "../api.js";
 import { milliseconds, number } from "../format.js";
 import { useActivity, useLive } from "../live.js";
+import { FormDialog, openDialog } from "../parts/dialogs.js";
 import {
-  Card, Facts, Folded, Heading, Problem, TOPIC_PREFIX, Verdict, queueLink, stateBadge, topicLink,
+  Button, Facts, Field, Heading, Icon, Problem, TOPIC_PREFIX, Verdict, stateBadge, topicLink,
 } from "../parts/elements.js";
 import { Table } from "../parts/table.js";
-import { html, useRef, useState } from "../vendor/libraries.js";
+import { Plus, html, useRef, useState } from "../vendor/libraries.js";
 import { History } from "./history.js";
+import { DeleteButton } from "./manage.js";
+import { namedValues } from "./messages.js";
 import { PromoteButton } from "./moves.js";
 import { Replicas } from "./queue.js";
 import { Pages, Unusable, oldest, ratesOf } from "./queues.js";
 import { Settings, useSettings } from "./settings.js";
+import { Subscriptions } from "./subscriptions.js";
 
 const STUCK_S = 10; // a copy for a queue that works leaves within a few round trips
 
@@ -34,7 +39,11 @@ export function Topics({ cluster }) {
   const topics = list.value?.queues;
   shown.current = topics?.map((topic) => topic.name);
   return html`
-    <${Heading} title="Topics" about="Each copies what is published to the queues that have subscribed." />
+    <${Heading} title="Topics" about="Each copies what is published to the queues that have subscribed.">
+      <${Button} needs="administer" class="primary" onClick=${() => openDialog(html`<${NewTopic} />`)}>
+        <${Icon} of=${Plus} />Create topic
+      <//>
+    <//>
     <${Problem} error=${list.error} />
     <${Unusable} cluster=${cluster} />
     <section class="card">
@@ -43,7 +52,7 @@ export function Topics({ cluster }) {
           onInput=${(event) => setView({ search: event.target.value.trim(), page: 0 })} />
       </header>
       <${Table} label="Topics" partial rows=${topics}
-        empty=${search ? "No topic matches." : "There are no topics yet. Create one with an SNS client."} columns=${[
+        empty=${search ? "No topic matches." : "There are no topics yet."} columns=${[
         { title: "Name", value: "name", show: topicLink, kind: "name" },
         { title: "State", value: state, show: stateBadge },
         { title: "Subscriptions", value: "subscriptions", show: number, kind: "number" },
@@ -68,10 +77,16 @@ export function Topic({ cluster, name: title }) {
       <${Heading} title=${title} about=${found.value ? missing : "Loading…"} />
       <${Problem} error=${found.error} />`;
   }
+  function changed() {
+    found.renew();
+    settings.renew();
+  }
+  const target = { queue: name, settings: settings.value, changed };
   const regions = topic.shadows.map((node) => cluster.node(node).region).sort();
   return html`
     <${Heading} title=${title} about=${name.endsWith(".fifo") ? "FIFO topic" : "Standard topic"}>
       ${regions.length > 0 && html`<${PromoteButton} queue=${name} regions=${regions} />`}
+      <${DeleteButton} target=${target} />
     <//>
     <${Problem} error=${found.error} />
     <${Verdict} of=${topic.verdict} />
@@ -85,37 +100,22 @@ export function Topic({ cluster, name: title }) {
       "Publish latency": milliseconds(activity?.queues.find((one) => one.name === name)?.send_ms),
       Primary: cluster.node(topic.primary).region,
     }} />
-    <${Subscriptions} topic=${topic} subscriptions=${settings.value?.subscriptions} />
+    <${Subscriptions} topic=${topic} subscriptions=${settings.value?.subscriptions} changed=${changed} />
     <${History} queue=${name} />
-    <${Settings} queue=${name} settings=${settings} />
+    <${Settings} target=${target} error=${settings.error} />
     <${Replicas} cluster=${cluster} name=${name} sharded=${false} />`;
 }
 
-// Copies may still wait for a queue that has unsubscribed. It keeps a row until they have arrived.
-function Subscriptions({ topic, subscriptions }) {
-  const replicas = useLive("status", { queue: topic.name, consumption: 1 }).value?.queues[0]?.replicas ?? [];
-  const [newest] = replicas.filter((one) => "outbox" in one).sort((one, other) => other.applied_seq - one.applied_seq);
-  const lanes = new Map(Object.entries(newest?.outbox?.lanes ?? {}));
-  const others = [...lanes.keys()].filter((queue) => !subscriptions?.some((one) => one.queue === queue));
-  const stateOf = (row) => ("raw" in row ? "subscribed" : "not subscribed");
-  const rows = subscriptions && [...subscriptions, ...others.map((queue) => ({ queue }))].map((row) => ({
-    ...row,
-    waiting: newest && (lanes.get(row.queue)?.messages ?? 0),
-    state: topic.missing_subscribers.includes(row.queue) ? "missing-queue"
-      : topic.denying_subscribers.includes(row.queue) ? "denied" : stateOf(row),
-  }));
-  const filter = (text, { filters_body, raw }) => (text
-    ? html`${filters_body ? "Body: " : "Attributes: "}<${Folded} text=${text} />`
-    : raw === undefined ? "–" : "All messages");
+function NewTopic() {
+  async function create({ name, lines }) {
+    const fifo = name.endsWith(".fifo") ? { FifoTopic: "true" } : {};
+    await post("topics", { name }, { attributes: { ...fifo, ...Object.fromEntries(namedValues(lines)) } });
+    location.hash = `#/topics/${name.replace(TOPIC_PREFIX, "")}`;
+    return `Topic ${name} is ready.`;
+  }
   return html`
-    <${Card} title="Subscriptions">
-      <${Table} label="Subscriptions" id="queue" rows=${rows} empty="None: what is published is dropped." columns=${[
-        { title: "Queue", value: "queue", show: queueLink, kind: "name" },
-        { title: "State", value: "state", show: stateBadge },
-        { title: "Copies waiting", value: "waiting", show: number, kind: "number" },
-        { title: "Delivery", value: ({ raw }) => (raw === undefined ? null : raw ? "Raw" : "Envelope") },
-        { title: "Filter", value: "filter_policy", show: filter, kind: "text" },
-        { title: "Dead-letter queue", value: "dead_letter_queue", show: (queue) => (queue ? queueLink(queue) : "–") },
-      ]} />
+    <${FormDialog} title="Create a topic" verb="Create" act=${create}>
+      <${Field} label="Name" name="name" required hint="A name that ends with .fifo makes a FIFO topic." />
+      <${Field} label="Attributes" name="lines" tag="textarea" rows="2" hint="Optional. One Name=value in each line." />
     <//>`;
 }

@@ -7,13 +7,13 @@ import { tell } from "./notices.js";
 
 const UNFOLDED_CHARACTERS_MAX = 200;
 const TONES = {
-  good: ["up", "passed", "kept", "ok", "available", "subscribed"],
+  good: ["up", "passed", "kept", "ok", "available", "subscribed", "active"],
   warn: [
     "degraded", "draining", "without a manager", "inconclusive", "not shown", "silent", "delayed", "blocked", "full",
     "unknown", "behind", "paused", "no-consumer", "stuck", "missing-queue", "denied", "drained",
-    "partly drained",
+    "partly drained", "replaced",
   ],
-  bad: ["unreachable", "quarantined", "failed", "broken", "refused", "unavailable", "failing", "never-deleted"],
+  bad: ["unreachable", "quarantined", "failed", "broken", "refused", "unavailable", "failing", "never-deleted", "expired"],
   info: ["running", "in-flight"],
 };
 export const toneOf = (state) => Object.keys(TONES).find((tone) => TONES[tone].includes(state)) ?? "plain";
@@ -58,8 +58,9 @@ export const Facts = ({ of, kind = "facts" }) => html`
 // `options`: pairs of value and text, for a list to choose from.
 export function Field({ label, hint, options, tag = options ? "select" : "input", ...rest }) {
   const id = useId();
-  const usual = { id, autocomplete: "off", spellcheck: false, "aria-describedby": hint && `${id}-hint` };
-  const choices = options?.map(([value, text]) => html`<option value=${value}>${text}</option>`);
+  const usual = { id, autocomplete: "off", spellcheck: false, "aria-describedby": hint ? `${id}-hint` : undefined };
+  const choices = options?.map(([value, text]) => html`
+    <option value=${value} defaultSelected=${value === rest.defaultValue}>${text}</option>`);
   return html`
     <div class="field">
       <label for=${id}>${label}</label>
