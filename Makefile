@@ -143,8 +143,8 @@ test-slow: $(READY) postgresql brokers ## the tests marked "slow", apart from th
 test-simulation: $(READY) ## the simulation's tests marked "slow"
 	$(BIN)/pytest -n 2 --dist worksteal -m "slow and not long" --timeout 1800 tests/simulation $(ARGS)
 
-test-console: $(READY) ## the console in headless Chromium (ARGS=--screenshots=DIR saves every page)
-	@$(INSTALL) chromium npm
+test-console: $(READY) ## the console in headless Chromium and Firefox (ARGS=--screenshots=DIR saves every page)
+	@$(INSTALL) chromium firefox-esr npm
 	@$(BIN)/python -c "import playwright" 2>/dev/null || $(BIN)/python -m pip install --quiet --group browser
 	@cd tools/console && npm ci --silent --ignore-scripts
 	$(BIN)/pytest -rs --durations=3 tests/console $(ARGS)

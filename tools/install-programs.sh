@@ -34,8 +34,9 @@ conda_forge() {
 lists_updated=
 for name in "$@"; do
     case $name in
-        chromium | curl | faketime | haproxy | keepalived | nginx | npm | prometheus | prometheus-alertmanager | \
-            buildah | mmdebstrap | pgbouncer | podman | redis-server | runc | valgrind | wrk) debian "$name" "$name" ;;
+        chromium | curl | faketime | firefox-esr | haproxy | keepalived | nginx | npm | prometheus | \
+            prometheus-alertmanager | buildah | mmdebstrap | pgbouncer | podman | redis-server | runc | valgrind | wrk)
+            debian "$name" "$name" ;;
         cc) debian cc gcc && libraries libc6-dev ;;
         ip) debian ip iproute2 ;;
         mkfs.xfs) debian mkfs.xfs xfsprogs ;;

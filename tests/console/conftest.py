@@ -1,4 +1,4 @@
-"""Three distant regions of real processes, and headless Chromium. Run these tests by ``make test-console``."""
+"""Three distant regions of real processes, and headless browsers. Run these tests by ``make test-console``."""
 
 from __future__ import annotations
 
@@ -15,21 +15,53 @@ from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.relayed_cluster import RelayedCluster
 from tests import faults
 from tests.conformance.conftest import make_client
-from tests.console.visitor import AXE, NAMES, OTHER, PLACES_MS, Visitor, token
+from tests.console.visitor import AXE, NAMES, OTHER, PLACES_MS, WAIT_MS, WIDTHS, Visitor, token
 from tests.distant_regions import links_on_a_line
 
 
+CHROMIUM_OPTIONS = [
+    *("--disable-background-networking", "--disable-component-update", "--disable-breakpad"),
+    *("--disable-gpu", "--disable-quic", "--font-render-hinting=none"),
+]
+FIREFOX_PREFERENCES = {
+    "app.update.disabledForTesting": True,
+    "app.normandy.enabled": False,
+    "datareporting.policy.dataSubmissionEnabled": False,
+    "network.captive-portal-service.enabled": False,
+    "network.connectivity-service.enabled": False,
+    "network.dns.disabled": True,
+    "toolkit.telemetry.enabled": False,
+}
+
+
+def installed(*names: str) -> str:
+    program = next(filter(None, map(shutil.which, names)), None)
+    if program is None or not AXE.exists():
+        pytest.skip(f"needs {names[0]} on the PATH, and axe-core, which make test-console installs")
+    return program
+
+
 @pytest.fixture(scope="module")
-def browser() -> Iterator[Any]:
+def playwright() -> Iterator[Any]:
     """Not for the whole session: while Playwright runs, no other event loop can."""
     api = pytest.importorskip("playwright.sync_api", reason="make test-console installs Playwright")
-    program = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
-    if program is None or not AXE.exists():
-        pytest.skip("needs chromium on the PATH, and axe-core, which make test-console installs")
-    with api.sync_playwright() as playwright:
-        options = ["--disable-gpu", "--disable-quic", "--font-render-hinting=none"]
-        with closing(playwright.chromium.launch(executable_path=program, args=options)) as started:
-            yield started
+    with api.sync_playwright() as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
+def browser(playwright: Any) -> Iterator[Any]:
+    program = installed("chromium", "chromium-browser", "google-chrome")
+    with closing(playwright.chromium.launch(executable_path=program, args=CHROMIUM_OPTIONS)) as started:
+        yield started
+
+
+@pytest.fixture
+def firefox(playwright: Any) -> Iterator[Any]:
+    """This channel drives an ordinary Firefox, over WebDriver BiDi."""
+    options = {"executable_path": installed("firefox-esr", "firefox"), "firefox_user_prefs": FIREFOX_PREFERENCES}
+    with closing(playwright.firefox.launch(channel="moz-firefox", timeout=4 * WAIT_MS, **options)) as started:
+        yield started
 
 
 @pytest.fixture(scope="module")
@@ -52,10 +84,12 @@ def sqs(cluster: LocalCluster) -> Iterator[Any]:
 
 
 @pytest.fixture
-def you(browser: Any, cluster: LocalCluster, request: pytest.FixtureRequest) -> Iterator[Visitor]:
+def you(cluster: LocalCluster, request: pytest.FixtureRequest) -> Iterator[Visitor]:
+    """A test may name the fixture of another browser as this one's parameter."""
+    browser = request.getfixturevalue(getattr(request, "param", "browser"))
     faults.start_everything(cluster)
     folder = request.config.getoption("--screenshots")
-    size = {"viewport": {"width": 1360, "height": 850}, "device_scale_factor": 1.5 if folder else 1}
+    size = {"viewport": {"width": WIDTHS[-1], "height": 850}}
     with closing(browser.new_context(**size)) as context:
         visitor = Visitor(context.new_page(), cluster.state.consoles, folder)
         yield visitor

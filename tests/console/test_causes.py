@@ -62,9 +62,9 @@ def test_names_and_errors_are_only_text(you: Visitor, sqs: Any) -> None:
     you.fill({"Group by attribute": "shop"}, "Count again")
     you.see("Attribute shop")
     assert row(you, "<script>").text_content().count(HOSTILE) == 3
-    assert you.find("button", "Redrive group").count() == 0
+    assert you.find("button", "Redrive group").is_disabled()
     you.examine("hostile-causes")
-    row(you, "<script>").get_by_role("button").click()
+    row(you, "<script>").get_by_role("button").first.click()
     you.see("Traceback.*\n<img src=//evil")
     you.examine("hostile-cause")
     assert you.page.locator("main img, dialog img, main script, dialog script").count() == 0

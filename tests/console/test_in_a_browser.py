@@ -159,7 +159,7 @@ def test_a_frozen_manager_is_left_and_no_etcd_is_needed(you: Visitor, cluster: L
     managers = [f"manager-{region}" for region in cluster.regions]
     try:
         cluster.freeze(managers[0])
-        you.see(f"{HOME} is without a manager")
+        you.see(f"{HOME} is degraded")
         cluster.freeze(*managers)
         you.see("No manager answers: this page is out of date")
     finally:
@@ -306,7 +306,7 @@ def test_without_the_right_nothing_is_told(you: Visitor, cluster: LocalCluster, 
     you.page.unroute_all(behavior="wait")
     assert queue.name in str(answers)
     assert "confidential" not in str(answers)
-    assert you.page.locator("button", has_text=re.compile("Delete|Export|Send|Promote")).count() == 0
+    assert you.page.locator("button:not([title*='needs the role'])", has_text=re.compile("Delete|Export|Send")).count() == 0
     cluster.admin.remove_operator("lee")
     you.see("Your session has ended")
     assert queue.name not in you.page.content()
@@ -323,6 +323,7 @@ def test_nodes_drains_and_keys(you: Visitor, cluster: LocalCluster, sqs: Any) ->
     you.examine("nodes")
     you.click(f"Drain: node-{OTHER}", "Drain")
     you.see("Safe to stop")
+    you.see(f"{OTHER} is partly drained")
     assert faults.primary_of(cluster, queue.name) != f"node-{OTHER}"
     you.see("Drain", you.find("table", "Promotions"))
     you.examine("moves")
@@ -366,7 +367,8 @@ def test_a_drill_is_shown_while_it_runs_and_then_its_report(
         finally:
             wait_for(lambda: not cluster.serve_requests() and drill.poll() is not None, 600)
     report = json.loads(next(tmp_path.rglob("report.json")).read_text())
-    you.see(re.escape(report["summary"]))
+    you.see(re.escape(report["summary"]) + "This was a rehearsal on one machine. A real outage can be harsher")
+    you.see(re.escape(report["kinder"][-1]))
     you.examine("drill")
     you.go("drills")
     you.see(report["verdict"].capitalize(), you.find("table", "Drills"))

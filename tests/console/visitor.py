@@ -18,7 +18,18 @@ HOME, OTHER, THIRD = "eu-west-1", "eu-central-1", "eu-north-1"
 PLACES_MS = {HOME: 0, OTHER: 22, THIRD: 40}
 NAMES = {"look": "lee", "read": "rita", "operate": "otto", "administer": "ada"}
 WAIT_MS = 60_000
-TABS_MAX = 80
+TABS_MAX = 120
+WIDTHS = (400, 1_280)
+CUT_OFF = """async () => {
+  await new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)));
+  const all = [...document.querySelectorAll("main :is(button, .badge, td.name), .top .badge")];
+  const cut = all.filter((one) => {
+    const frame = one.parentElement.closest("td, .frame, .card, dialog, .content").getBoundingClientRect();
+    return one.getBoundingClientRect().right > Math.min(frame.right, innerWidth) + 1;
+  });
+  const page = document.documentElement.scrollWidth > innerWidth ? ["the page"] : [];
+  return [...page, ...cut.map((one) => one.outerHTML.slice(0, 200))];
+}"""
 
 
 def token(role: str) -> str:
@@ -102,7 +113,7 @@ class Visitor:
             self.page.wait_for_timeout(12_000)
 
     def examine(self, name: str) -> None:
-        """All rules of axe-core, in dark and in light. No page is wider than its window."""
+        """All rules of axe-core, in dark and in light. At no width does a name, state or button leave the screen."""
         if not self.page.evaluate("'axe' in window"):
             self.page.evaluate(AXE.read_text())
         for scheme in ("dark", "light"):
@@ -111,5 +122,14 @@ class Visitor:
             self.wrong += [f"{name}, {scheme}: {one['id']}: {one['nodes'][0]['html']}" for one in found]
             if self._screenshots:
                 self.page.screenshot(path=f"{self._screenshots}/{name}-{scheme}.png", caret="initial")
-        if self.page.evaluate("document.documentElement.scrollWidth > innerWidth"):
-            self.wrong.append(f"{name} is too wide")
+        self.check_widths(name)
+
+    def check_widths(self, name: str) -> None:
+        size = self.page.viewport_size
+        for width in WIDTHS:
+            self.page.set_viewport_size(size | {"width": width})
+            self.wrong += [f"{name}, {width} px: cut off: {one}" for one in self.page.evaluate(CUT_OFF)]
+            if self._screenshots:
+                whole = not self.page.locator("dialog[open]").count()
+                self.page.screenshot(path=f"{self._screenshots}/{name}-{width}.png", full_page=whole)
+        self.page.set_viewport_size(size)
