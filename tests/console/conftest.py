@@ -18,7 +18,6 @@ from tests.conformance.conftest import make_client
 from tests.console.visitor import AXE, NAMES, OTHER, PLACES_MS, WAIT_MS, WIDTHS, Visitor, token
 from tests.distant_regions import links_on_a_line
 
-
 CHROMIUM_OPTIONS = [
     *("--disable-background-networking", "--disable-component-update", "--disable-breakpad"),
     *("--disable-gpu", "--disable-quic", "--font-render-hinting=none"),
@@ -27,6 +26,7 @@ FIREFOX_PREFERENCES = {
     "app.update.disabledForTesting": True,
     "app.normandy.enabled": False,
     "datareporting.policy.dataSubmissionEnabled": False,
+    "messaging-system.rsexperimentloader.enabled": False,
     "network.captive-portal-service.enabled": False,
     "network.connectivity-service.enabled": False,
     "network.dns.disabled": True,

@@ -306,7 +306,10 @@ def test_without_the_right_nothing_is_told(you: Visitor, cluster: LocalCluster, 
     you.page.unroute_all(behavior="wait")
     assert queue.name in str(answers)
     assert "confidential" not in str(answers)
-    assert you.page.locator("button:not([title*='needs the role'])", has_text=re.compile("Delete|Export|Send")).count() == 0
+    assert (
+        you.page.locator("button:not([title*='needs the role'])", has_text=re.compile("Delete|Export|Send")).count()
+        == 0
+    )
     cluster.admin.remove_operator("lee")
     you.see("Your session has ended")
     assert queue.name not in you.page.content()

@@ -123,7 +123,7 @@ def test_a_topic_with_its_subscriptions(you, cluster, sqs):
 
     you.click("Change: shipping")
     you.fill({"Filter policy": "", "Dead-letter queue": ""}, "Save")
-    you.see("shippingSubscribed.RawAll messages–", you.find("table", "Subscriptions"))
+    you.see(r"shippingSubscribed.RawAll messages\W", you.find("table", "Subscriptions"))
     you.click(f"Unsubscribe: {long}")
     names_its_cluster(you, cluster)
     you.click("Unsubscribe")
@@ -142,7 +142,14 @@ def test_a_key_from_its_creation_to_its_revocation(you, cluster):
     def keys():
         return {key["access_key_id"]: key for key in cluster.admin.access_keys()["keys"]}
 
-    actions = "SendMessage ReceiveMessage DeleteMessage ChangeMessageVisibility GetQueueUrl GetQueueAttributes".split()
+    actions = [
+        "SendMessage",
+        "ReceiveMessage",
+        "DeleteMessage",
+        "ChangeMessageVisibility",
+        "GetQueueUrl",
+        "GetQueueAttributes",
+    ]
     you.sign_in(at="keys")
     you.see("This manager checks no keys")
     you.click("Create key")

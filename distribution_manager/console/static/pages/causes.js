@@ -83,7 +83,7 @@ export function Causes({ queue, depth, changes, changed, rate, setRate }) {
   return html`
     <${Card} title="Failures by cause" tools=${tools}>
       <${Problem} error=${error} />
-      ${at && html`<${Age} label="causes" at=${at} held=${stale ? depth : totals.held} depth=${depth} renew=${changed} />`}
+      <${Age} label="causes" at=${at} held=${!stale && totals.held} depth=${depth} renew=${changed} />
       <${Table} label="Failures by cause" partial id=${keyOf} key=${`${by} ${asked.rounds} ${changes}`}
         columns=${columns(by, open, acts)} rows=${totals?.groups}
         empty=${stale ? "Nothing so far." : "No dead letters."} />

@@ -16,7 +16,7 @@ export function Drills() {
   return html`
     <${Heading} title="Drills" about="Failovers under load, with measured recovery time and data loss." />
     <${Problem} error=${error} />
-    <${Card} title="Recent drills" tools=${html`<small>The last 50 are kept. Start one with <code>shadowq drill run</code></small>`}>
+    <${Card} title="The last 50 drills" tools=${html`<small>Start one with <code>shadowq drill run</code></small>`}>
       <${Table} label="Drills" id="id" rows=${value?.drills} empty="No drill has run on this cluster yet." columns=${[
         { title: "Scenario", value: "title", show: link, kind: "name" },
         { title: "Verdict", value: "state", show: stateBadge },

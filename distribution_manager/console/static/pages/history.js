@@ -171,6 +171,7 @@ function Outcome({ run, isReal, earlier }) {
       <p class="note warn">This is incomplete: the history begins at ${time(end.horizon_ms)}.</p>`}
     ${end?.dependents > 0 && html`
       <p class="note warn">
-        Tasks that depend on them have run, and do not run again (${end.dependents}): ${withMore(end.dependent_ids, end.dependents)}
+        Tasks that depend on them have run, and do not run again (${end.dependents}):${" "}
+        ${withMore(end.dependent_ids, end.dependents)}
       </p>`}`;
 }

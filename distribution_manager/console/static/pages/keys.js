@@ -9,14 +9,15 @@ import { Badge, Button, Card, Field, Folded, Heading, Icon, Problem, stateBadge 
 import { Table } from "../parts/table.js";
 import { Plus, html, useState } from "../vendor/libraries.js";
 
-const OVERLAPS = [[86_400, "1 day"], [3_600, "1 hour"], [604_800, "7 days"], [2_592_000, "30 days"], [0, "No time at all"]];
+const OVERLAPS = [[86_400, "1 day"], [3_600, "1 hour"], [604_800, "7 days"], [2_592_000, "30 days"], [0, "No time"]];
 const NO_GRANT = { actions: [], queues: [] };
 const UNCHECKED = "This manager checks no keys, because it lacks require-auth. Its clients need none.";
 const CREATED = { title: "Created", value: "created", show: time, kind: "muted" };
 
+const listed = (names, none) => names.join(", ") || none;
 const grantText = ({ actions, queues, topics }) =>
-  `${actions.join(", ")}: ${queues.join(", ") || "no queues"}${topics ? ` (topics ${topics.join(", ") || "none"})` : ""}`;
-const grants = (all) => (all.length ? all.map((one) => html`<div><${Folded} text=${grantText(one)} /></div>`) : "Nothing");
+  `${listed(actions, "nothing")}: ${listed(queues, "no queues")}${topics ? ` (topics ${listed(topics, "none")})` : ""}`;
+const grant = (one) => html`<div><${Folded} text=${grantText(one)} /></div>`;
 const identity = (user, key) => html`${user}<br /><code class="id">${key.access_key_id}</code>`;
 const moment = (none) => (text) => (text === null ? none : time(text));
 const newCredentials = () => ({ access_key_id: `SQKA${randomHex(8).toUpperCase()}`, secret: randomHex(20) });
@@ -64,7 +65,7 @@ export function Keys() {
     <${Card} title="Access keys">
       <${Table} label="Access keys" id="access_key_id" rows=${keys.value?.keys} empty="No access keys." columns=${[
         { title: "User", value: "user", show: identity, kind: "name" },
-        { title: "Allows", show: (_, key) => grants(key.grants), kind: "text" },
+        { title: "Allows", show: (_, key) => (key.grants.length ? key.grants.map(grant) : "Nothing"), kind: "text" },
         { title: "State", show: state },
         { ...CREATED, kind: "muted time" },
         { title: "Expires", value: "expires", show: moment("Never"), kind: "time" },

@@ -55,7 +55,8 @@ export function AttributesAndTags({ target }) {
   return html`
     <${SettingsTable} kind="attribute" values=${attributes} mayChange=${(name) => settable.includes(name)}
       dialog=${(name) => html`<${SetAttribute} target=${target} name=${name} />`} />
-    <${SettingsTable} kind="tag" values=${tags} dialog=${(name) => html`<${SetTag} target=${target} name=${name} />`} />`;
+    <${SettingsTable} kind="tag" values=${tags}
+      dialog=${(name) => html`<${SetTag} target=${target} name=${name} />`} />`;
 }
 
 // Only now is the schedule's message fetched.
@@ -77,7 +78,8 @@ function SetAttribute({ target, name: given }) {
   const options = [...settable.map((name) => [name, name]), ...isTopic(queue) ? [] : [[SCHEDULE, "A new schedule"]]];
   return html`
     <${FormDialog} title="Change ${titleOf(queue)}" verb="Save" danger=${LOSSES.has(chosen)} act=${save}>
-      ${!given && html`<${Field} label="Attribute" options=${options} onChange=${(event) => setChosen(event.target.value)} />`}
+      ${!given && html`
+        <${Field} label="Attribute" options=${options} onChange=${(event) => setChosen(event.target.value)} />`}
       ${chosen === SCHEDULE && html`<${Field} label="Name of the schedule" name="schedule" required />`}
       <${Field} key=${chosen} label=${given ?? "Value"} name="value" tag="textarea" rows="4"
         defaultValue=${attributes[chosen]} placeholder=${chosen === SCHEDULE ? '{"cron": "@daily", "body": "…"}' : ""}

@@ -36,7 +36,8 @@ export function namedValue(text) {
 export const namedValues = (lines) => lines.split("\n").filter((line) => line.trim()).map(namedValue);
 
 // The fields that have a value. White space around it comes from pasting.
-export const filledIn = (form) => [...new FormData(form)].map(([name, text]) => [name, text.trim()]).filter((one) => one[1]);
+export const filledIn = (form) =>
+  [...new FormData(form)].map(([name, text]) => [name, text.trim()]).filter((one) => one[1]);
 
 // The parameters of /admin/messages.
 function filterOf(form) {
@@ -83,13 +84,12 @@ export function Messages({ queue, depth, sharded, deadLetters, changes, changed 
   }
   const turn = (to) => () => setView({ filter, searches, cursors: to });
   const open = (message) => openDialog(html`<${Message} ...${{ queue, message, changed }} />`);
+  const save = () => openDialog(html`<${Export} queue=${queue} filter=${filter} />`);
   const filtered = Object.keys(filter).length > 0;
   const tools = html`
     <small>${edited ? "Search first" : filtered ? "All that match" : "All messages"}</small>
     <${ActButtons} ...${{ queue, filter, changed }} rate=${deadLetters ? rate : ""} off=${edited} />
-    <${Button} needs="read" off=${edited} onClick=${() => openDialog(html`<${Export} queue=${queue} filter=${filter} />`)}>
-      <${Icon} of=${Download} />Export
-    <//>`;
+    <${Button} needs="read" off=${edited} onClick=${save}><${Icon} of=${Download} />Export<//>`;
   const order = sharded ? "by shard" : "the oldest first";
   const found = stale || !page
     ? `Searching… ${page ? `${number(page.examined)} of ${number(page.held)} examined` : ""}`
@@ -111,7 +111,7 @@ export function Messages({ queue, depth, sharded, deadLetters, changes, changed 
         <button><${Icon} of=${Search} />Search</button>
         ${!may("read") && html`<small>Bodies and attributes need the role read.</small>`}
       </form>
-      ${at && html`<${Age} label="messages" at=${at} held=${stale ? depth : page?.held} depth=${depth} renew=${changed} />`}
+      <${Age} label="messages" at=${at} held=${!stale && page?.held} depth=${depth} renew=${changed} />
       <${Problem} error=${error} />
       <${Table} label="Messages" partial id=${(row) => `${row.shard} ${row.number}`} columns=${shown}
         key=${shown.map((column) => column.title).join()} rows=${page?.messages}

@@ -16,7 +16,8 @@ export function Moves({ cluster }) {
   const regions = cluster.regions.map(({ name }) => name);
   const places = [...regions, ...cluster.nodes.map(({ name }) => name)];
   const { promotions, promotion_count } = cluster;
-  const cut = promotion_count > promotions?.length ? `: the newest ${promotions.length} of ${number(promotion_count)}` : "";
+  const cut = promotion_count > promotions?.length
+    && `: the newest ${promotions.length} of ${number(promotion_count)}`;
   const endButton = (_, { name }) => html`<${DrainButton} cluster=${cluster} name=${name} />`;
   return html`
     <${Heading} title="Promotions & drains" about="Move one queue, or empty a node or region before maintenance.">

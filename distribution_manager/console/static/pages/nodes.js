@@ -55,7 +55,9 @@ function Storage() {
 export function Nodes({ cluster }) {
   const acts = (_, { name, state }) => html`
     ${state !== "up" && html`
-      <${Button} needs="administer" class="risky" aria-label="Forget: ${name}" onClick=${() => forget(name)}>Forget<//>`}
+      <${Button} needs="administer" class="risky" aria-label="Forget: ${name}" onClick=${() => forget(name)}>
+        Forget
+      <//>`}
     <${DrainButton} cluster=${cluster} name=${name} />`;
   return html`
     <${Heading} title="Nodes" about="Nodes store the queues. Managers serve the clients, and store nothing." />

@@ -40,13 +40,12 @@ export function Queues({ cluster }) {
   const list = useLive("queues", { ...which, troubles: 1 });
   const { queues, troubles } = list.value ?? {};
   shown.current = queues?.map((queue) => queue.name);
+  const create = () => openDialog(html`<${NewQueue} cluster=${cluster} />`);
   const shares = useShares(queues ?? []);
   const total = (counter) => number(activity && sum(activity.managers.map((one) => one.per_second?.[counter] ?? 0)));
   return html`
     <${Heading} title="Queues" about="Backlog, throughput and placement of each queue.">
-      <${Button} needs="administer" class="primary" onClick=${() => openDialog(html`<${NewQueue} cluster=${cluster} />`)}>
-        <${Icon} of=${Plus} />Create queue
-      <//>
+      <${Button} needs="administer" class="primary" onClick=${create}><${Icon} of=${Plus} />Create queue<//>
     <//>
     <${Facts} kind="figures" of=${{
       Queues: number(cluster.queue_count),
@@ -101,7 +100,8 @@ function inTrouble(troubles, unusable) {
 
 export const Unusable = ({ cluster }) => cluster.verdicts?.filter((one) => one.state !== "available").map((one) => html`
   <p class="note ${toneOf(one.state)}">
-    <strong>${capital(one.state)}: ${withMore(one.queues, one.count)}</strong><br />${capital(one.reason)}. ${one.advice}
+    <strong>${capital(one.state)}: ${withMore(one.queues, one.count)}</strong><br />
+    ${capital(one.reason)}. ${one.advice}
   </p>`);
 
 // Whose messages are in the dead-letter queues that these queues share. Only the first step of each count is taken.
@@ -178,7 +178,8 @@ function NewQueue({ cluster }) {
     const attributes = Object.fromEntries([...Object.entries(fields).filter((one) => one[1]), ...namedValues(lines)]);
     const made = await post("queues", { name }, { attributes, dead_letter_queue, receives_max: Number(receives) });
     location.hash = `#/queues/${name}`;
-    return made.created_dead_letter_queue ? `Queues ${name} and ${dead_letter_queue} are ready.` : `Queue ${name} is ready.`;
+    const dead = made.created_dead_letter_queue;
+    return dead ? `Queues ${name} and ${dead} are ready.` : `Queue ${name} is ready.`;
   }
   const regions = [["", "Automatic"], ...cluster.regions.map(({ name }) => [name, name])];
   return html`
@@ -188,7 +189,8 @@ function NewQueue({ cluster }) {
       <div class="pair">
         <${Field} label="Primary region" name="PreferredPrimaryRegion" options=${regions} />
         <${Field} label="Visibility timeout (s)" name="VisibilityTimeout" type="number" min="0" placeholder="30" />
-        <${Field} label="Dead-letter queue" name="dead_letter_queue" placeholder="None" hint="It is created if necessary." />
+        <${Field} label="Dead-letter queue" name="dead_letter_queue" placeholder="None"
+          hint="It is created if necessary." />
         <${Field} label="Maximum receives" name="receives" type="number" min="1" required defaultValue="10" />
       </div>
       <${Field} label="Other attributes" name="lines" tag="textarea" rows="2" hint="One Name=value in each line." />

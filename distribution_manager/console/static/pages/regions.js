@@ -30,7 +30,7 @@ export function Regions({ cluster }) {
 
 function Events({ cluster: { events, moves = [], watched_since_ms, answered_by } }) {
   const changed = ({ at_ms, name, state }) => (
-    state === "up" ? { at_ms, tone: "good", text: `${name} is up` } : { at_ms, tone: "bad", text: `${name} went down` });
+    { at_ms, tone: toneOf(state), text: `${name} ${state === "up" ? "is up" : "went down"}` });
   const moved = ({ at_ms, region, count }) => (
     { at_ms, tone: "info", text: `${counted(count, "primary", "primaries")} moved to ${region}` });
   const all = [...events.map(changed), ...moves.map(moved)].sort((one, other) => other.at_ms - one.at_ms);

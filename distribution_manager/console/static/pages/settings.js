@@ -48,7 +48,9 @@ function filterText({ filter }) {
 function Schedules({ target, rows }) {
   const { queue } = target;
   const change = (_, { name }) => html`
-    <${Button} needs="administer" aria-label="Change: ${name}" onClick=${() => changeSchedule(target, name)}>Change<//>`;
+    <${Button} needs="administer" aria-label="Change: ${name}" onClick=${() => changeSchedule(target, name)}>
+      Change
+    <//>`;
   const opener = (name) => html`
     <button class="link" onClick=${() => openDialog(html`<${Schedule} ...${{ queue, name }} />`)}>${name}</button>`;
   const next = (ms, { paused }) => (paused ? html`<${Badge} tone="warn">Paused<//>` : ms ? time(ms) : "–");

@@ -14,6 +14,8 @@ const DELIVERIES = [["false", "In an SNS envelope"], ["true", "Raw"]];
 const SCOPES = [["MessageAttributes", "The attributes"], ["MessageBody", "The body"]];
 const NEW = { RawMessageDelivery: "false", FilterPolicyScope: "MessageAttributes" };
 
+const optionalLink = (queue) => (queue ? queueLink(queue) : "–");
+
 // Copies may still wait for a queue that has unsubscribed. It keeps a row until they have arrived.
 export function Subscriptions({ topic, subscriptions, changed }) {
   const replicas = useLive("status", { queue: topic.name, consumption: 1 }).value?.queues[0]?.replicas ?? [];
@@ -49,7 +51,7 @@ export function Subscriptions({ topic, subscriptions, changed }) {
         { title: "Copies waiting", value: "waiting", show: number, kind: "number" },
         { title: "Delivery", value: ({ raw }) => (raw === undefined ? null : raw ? "Raw" : "Envelope") },
         { title: "Filter", value: "filter_policy", show: filter, kind: "text" },
-        { title: "Dead-letter queue", value: "dead_letter_queue", show: (one) => (one ? queueLink(one) : "–"), kind: "text" },
+        { title: "Dead-letter queue", value: "dead_letter_queue", show: optionalLink, kind: "text" },
         { title: "Acts", show: acts, kind: "acts" },
       ]} />
     <//>`;
@@ -79,7 +81,8 @@ function Subscription({ topic, row, changed }) {
     changed();
     return row ? `The subscription of ${queue} is changed.` : `Queue ${queue} is subscribed.`;
   }
-  const choice = (label, name, options) => html`<${Field} ...${{ label, name, options }} defaultValue=${before[name]} />`;
+  const choice = (label, name, options) => html`
+    <${Field} ...${{ label, name, options }} defaultValue=${before[name]} />`;
   const policy = (label, name, rows, hint) => html`
     <${Field} ...${{ label, name, rows, hint }} tag="textarea" defaultValue=${before[name]} />`;
   return html`

@@ -13,7 +13,9 @@ const TONES = {
     "unknown", "behind", "paused", "no-consumer", "stuck", "missing-queue", "denied", "drained",
     "partly drained", "replaced",
   ],
-  bad: ["unreachable", "quarantined", "failed", "broken", "refused", "unavailable", "failing", "never-deleted", "expired"],
+  bad: [
+    "unreachable", "quarantined", "failed", "broken", "refused", "unavailable", "failing", "never-deleted", "expired",
+  ],
   info: ["running", "in-flight"],
 };
 export const toneOf = (state) => Object.keys(TONES).find((tone) => TONES[tone].includes(state)) ?? "plain";
@@ -85,8 +87,8 @@ export const Folded = ({ text }) => (text.length <= UNFOLDED_CHARACTERS_MAX ? ht
 
 // For what is loaded once, and does not follow the queue. `held`: its messages then. `depth`: now.
 export function Age({ at, held, depth, label, renew }) {
-  const changed = depth != null && held !== depth;
-  return html`
+  const changed = [held, depth].every(Number.isInteger) && held !== depth;
+  return at && html`
     <p class="row age">
       <small>As of ${clock(at)} UTC</small>
       ${changed && html`<${Badge} tone="warn">Out of date: ${number(held)} then, ${number(depth)} now<//>`}
