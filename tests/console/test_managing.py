@@ -103,7 +103,7 @@ def test_a_topic_with_its_subscriptions(you, cluster, sqs):
     you.see("DisplayNameEvents", you.find("table", "Attributes"))
     you.click("Subscribe a queue")
     you.fill({"Queue": "shipping", "Filter policy": '{"amount": 5}'}, "Subscribe")
-    you.see("(?i)filter ?policy", you.page.get_by_role("alert"))
+    you.see("must be an object or an array", you.page.get_by_role("alert"))
     policy = {"amount": [{"numeric": [">", 100]}]}
     you.examine("subscribe")
     you.fill({"Filter policy": json.dumps(policy), "Delivery": "Raw", "Dead-letter queue": "undelivered"}, "Subscribe")
