@@ -36,7 +36,8 @@ class FailureLog:
         self._release_missing(processes, now_ms)
         for row in rows:
             name, is_up = row["name"], row["state"] == "up"
-            if is_up and self._down.pop(name, None):
+            if is_up and name in self._down:
+                del self._down[name]
                 self.events.appendleft({"at_ms": now_ms, "name": name, "state": "up"})
             elif not is_up and self._states.get(name) == row["state"] and name not in self._excused:
                 if name not in self._down:

@@ -56,7 +56,7 @@ export function Drill({ name }) {
     <//>`;
 }
 
-// The caveats are those beside the verdict of the signed report: shadowq_tools/drills/report/document.py.
+// The caveats are those beside the verdict of the signed report, in drills/report/document.py.
 function Report({ report }) {
   const caveats = [
     ...report.facts.left ?? [],
