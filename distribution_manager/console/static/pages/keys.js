@@ -12,13 +12,13 @@ import { Plus, html, useState } from "../vendor/libraries.js";
 const OVERLAPS = [[86_400, "1 day"], [3_600, "1 hour"], [604_800, "7 days"], [2_592_000, "30 days"], [0, "No time"]];
 const NO_GRANT = { actions: [], queues: [] };
 const UNCHECKED = "This manager checks no keys, because it lacks require-auth. Its clients need none.";
-const CREATED = { title: "Created", value: "created", show: time, kind: "muted" };
 
 const listed = (names, none) => names.join(", ") || none;
 const grantText = ({ actions, queues, topics }) =>
   `${listed(actions, "nothing")}: ${listed(queues, "no queues")}${topics ? ` (topics ${listed(topics, "none")})` : ""}`;
 const grant = (one) => html`<div><${Folded} text=${grantText(one)} /></div>`;
-const identity = (user, key) => html`${user}<br /><code class="id">${key.access_key_id}</code>`;
+const identity = (user, key) => html`
+  ${user}<br /><code class="id">${key.access_key_id}</code><br /><small>Created ${time(key.created)}</small>`;
 const moment = (none) => (text) => (text === null ? none : time(text));
 const newCredentials = () => ({ access_key_id: `SQKA${randomHex(8).toUpperCase()}`, secret: randomHex(20) });
 const expiryOf = (text) => (text ? Date.parse(`${text}Z`) : 0);
@@ -65,17 +65,19 @@ export function Keys() {
     <${Card} title="Access keys">
       <${Table} label="Access keys" id="access_key_id" rows=${keys.value?.keys} empty="No access keys." columns=${[
         { title: "User", value: "user", show: identity, kind: "name" },
-        { title: "Allows", show: (_, key) => (key.grants.length ? key.grants.map(grant) : "Nothing"), kind: "text" },
+        { title: "Allows", show: (_, key) => (key.grants.length ? key.grants.map(grant) : "Nothing"), kind: "text wide" },
         { title: "State", show: state },
-        { ...CREATED, kind: "muted time" },
         { title: "Expires", value: "expires", show: moment("Never"), kind: "time" },
         { title: "Last used", value: "last_used", show: moment("No use recorded"), kind: "time" },
         { title: "Acts", show: acts, kind: "acts" },
       ]} />
     <//>
     <${Card} title="Operators" tools=${html`<small>Add and remove them with <code>shadowq operators</code></small>`}>
-      <${Table} label="Operators" rows=${operators.value?.operators}
-        columns=${[{ title: "Name", value: "name", kind: "name" }, { title: "Role", value: "role" }, CREATED]} />
+      <${Table} label="Operators" rows=${operators.value?.operators} columns=${[
+        { title: "Name", value: "name", kind: "name" },
+        { title: "Role", value: "role" },
+        { title: "Created", value: "created", show: time, kind: "muted" },
+      ]} />
     <//>`;
 }
 

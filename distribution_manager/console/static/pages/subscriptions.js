@@ -50,7 +50,7 @@ export function Subscriptions({ topic, subscriptions, changed }) {
         { title: "State", value: "state", show: state },
         { title: "Copies waiting", value: "waiting", show: number, kind: "number" },
         { title: "Delivery", value: ({ raw }) => (raw === undefined ? null : raw ? "Raw" : "Envelope") },
-        { title: "Filter", value: "filter_policy", show: filter, kind: "text" },
+        { title: "Filter", value: "filter_policy", show: filter, kind: "text wide" },
         { title: "Dead-letter queue", value: "dead_letter_queue", show: optionalLink, kind: "text" },
         { title: "Acts", show: acts, kind: "acts" },
       ]} />

@@ -72,11 +72,13 @@ export function FormDialog({ title, verb, danger, wide, act, children }) {
     <${Dialog} title=${title} wide=${wide}>
       <form class="stack" ref=${form} onSubmit=${onSubmit}>
         ${children}
-        ${danger && html`<p class="note warn">On the cluster <strong>${session.cluster}</strong></p>`}
-        <${Problem} error=${error} />
-        <div class="row end">
-          <button type="button" onClick=${closeDialog}>${busy ? "Hide" : "Cancel"}</button>
-          <button class=${danger ? "danger" : "primary"} aria-disabled=${busy}>${busy ? "Working…" : verb}</button>
+        <div class="stack foot">
+          ${danger && html`<p class="note warn">On the cluster <strong>${session.cluster}</strong></p>`}
+          <${Problem} error=${error} />
+          <div class="row end">
+            <button type="button" onClick=${closeDialog}>${busy ? "Hide" : "Cancel"}</button>
+            <button class=${danger ? "danger" : "primary"} aria-disabled=${busy}>${busy ? "Working…" : verb}</button>
+          </div>
         </div>
       </form>
     <//>`;

@@ -31,7 +31,8 @@ const link = (path, name, text) => html`<a href="#/${path}/${encodeURIComponent(
 const bare = (name) => name.slice(TOPIC_PREFIX.length);
 export const topicLink = (name) => link("topics", bare(name), bare(name));
 export const queueLink = (name) => (isTopic(name) ? link("topics", bare(name), name) : link("queues", name, name));
-export const Problem = ({ error }) => error && html`<p class="note bad" role="alert">${capital(error.message)}</p>`;
+// No capital letter: the message may begin with a name.
+export const Problem = ({ error }) => error && html`<p class="note bad" role="alert">${error.message}</p>`;
 export const Verdict = ({ of }) => of && of.state !== "available" && html`
   <p class="note ${toneOf(of.state)}" role="alert">${capital(of.state)}: ${of.reason}. ${of.advice}</p>`;
 
