@@ -29,11 +29,12 @@ def test_schedules_subscribers_tags_policy_and_dead_letters(you: Visitor, sqs: A
     sqs.add_permission(QueueUrl=queue.url, Label="partner", AWSAccountIds=["111122223333"], Actions=["SendMessage"])
     you.sign_in("read", f"queues/{queue.name}")
     you.see(
-        r"resting@dailyUTC.Pausedyearly30 2 1 7 \*Asia/Tokyo.\d+-06-30 17:30:00 UTC", you.find("table", "Schedules")
+        r"resting@dailyUTC.PausedChangeyearly30 2 1 7 \*Asia/Tokyo.\d+-06-30 17:30:00 UTC",
+        you.find("table", "Schedules"),
     )
     you.see(f"{audit.name}All messages", you.find("table", "Subscribers"))
     you.see(f'{shipping.name}event is "paid" or "<img', you.find("table", "Subscribers"))
-    you.see("__proto__W{256}teambilling", you.find("table", "Tags"))
+    you.see("__proto__.*W{256}Changeteambilling", you.find("table", "Tags"))
     assert you.page.locator("pre").text_content() == json.dumps(json.loads(queue.get("Policy")), indent=2)
     assert "Dead-letter queue" not in you.page.content()
     you.page.locator("pre").scroll_into_view_if_needed()

@@ -38,7 +38,7 @@ def test_a_topic_with_a_stuck_and_a_missing_subscriber(you: Visitor, cluster: Lo
     you.examine("topics")
     you.find("link", "orders").click()
     table = you.find("table", "Subscriptions")
-    you.see("auditMissing queue0EnvelopeAll messages.ordersSubscribed0RawAttributes: ", table)
+    you.see("auditMissing queue0EnvelopeAll messages.*ordersSubscribed0RawAttributes: ", table)
     you.see("shippingSubscribed3EnvelopeAll messagesorders", table)
     assert json.loads(table.locator("code").text_content()) == json.loads(policy)
     assert you.page.locator("main .heading button").all_inner_texts() == ["Promote", "Delete topic"]
