@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 from collections.abc import Iterator
 from contextlib import closing
+from pathlib import Path
 from typing import Any
 
 import boto3
@@ -15,23 +16,14 @@ from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.relayed_cluster import RelayedCluster
 from tests import faults
 from tests.conformance.conftest import make_client
-from tests.console.visitor import AXE, NAMES, OTHER, PLACES_MS, WAIT_MS, WIDTHS, Visitor, token
+from tests.console.firefox import FirefoxVisitor, running_firefox
+from tests.console.visitor import AXE, HOME, NAMES, OTHER, PLACES_MS, WIDTHS, Visitor, token
 from tests.distant_regions import links_on_a_line
 
 CHROMIUM_OPTIONS = [
     *("--disable-background-networking", "--disable-component-update", "--disable-breakpad"),
     *("--disable-gpu", "--disable-quic", "--font-render-hinting=none"),
 ]
-FIREFOX_PREFERENCES = {
-    "app.update.disabledForTesting": True,
-    "app.normandy.enabled": False,
-    "datareporting.policy.dataSubmissionEnabled": False,
-    "messaging-system.rsexperimentloader.enabled": False,
-    "network.captive-portal-service.enabled": False,
-    "network.connectivity-service.enabled": False,
-    "network.dns.disabled": True,
-    "toolkit.telemetry.enabled": False,
-}
 
 
 def installed(*names: str) -> str:
@@ -42,25 +34,11 @@ def installed(*names: str) -> str:
 
 
 @pytest.fixture(scope="module")
-def playwright() -> Iterator[Any]:
+def browser() -> Iterator[Any]:
     """Not for the whole session: while Playwright runs, no other event loop can."""
     api = pytest.importorskip("playwright.sync_api", reason="make test-console installs Playwright")
-    with api.sync_playwright() as started:
-        yield started
-
-
-@pytest.fixture(scope="module")
-def browser(playwright: Any) -> Iterator[Any]:
-    program = installed("chromium", "chromium-browser", "google-chrome")
-    with closing(playwright.chromium.launch(executable_path=program, args=CHROMIUM_OPTIONS)) as started:
-        yield started
-
-
-@pytest.fixture
-def firefox(playwright: Any) -> Iterator[Any]:
-    """This channel drives an ordinary Firefox, over WebDriver BiDi."""
-    options = {"executable_path": installed("firefox-esr", "firefox"), "firefox_user_prefs": FIREFOX_PREFERENCES}
-    with closing(playwright.firefox.launch(channel="moz-firefox", timeout=4 * WAIT_MS, **options)) as started:
+    options = {"executable_path": installed("chromium", "chromium-browser", "google-chrome"), "args": CHROMIUM_OPTIONS}
+    with api.sync_playwright() as playwright, closing(playwright.chromium.launch(**options)) as started:
         yield started
 
 
@@ -84,9 +62,7 @@ def sqs(cluster: LocalCluster) -> Iterator[Any]:
 
 
 @pytest.fixture
-def you(cluster: LocalCluster, request: pytest.FixtureRequest) -> Iterator[Visitor]:
-    """A test may name the fixture of another browser as this one's parameter."""
-    browser = request.getfixturevalue(getattr(request, "param", "browser"))
+def you(browser: Any, cluster: LocalCluster, request: pytest.FixtureRequest) -> Iterator[Visitor]:
     faults.start_everything(cluster)
     folder = request.config.getoption("--screenshots")
     size = {"viewport": {"width": WIDTHS[-1], "height": 850}}
@@ -94,3 +70,10 @@ def you(cluster: LocalCluster, request: pytest.FixtureRequest) -> Iterator[Visit
         visitor = Visitor(context.new_page(), cluster.state.consoles, folder)
         yield visitor
         assert visitor.wrong == []
+
+
+@pytest.fixture
+def you_in_firefox(cluster: LocalCluster, tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[FirefoxVisitor]:
+    program, folder = installed("firefox-esr", "firefox"), request.config.getoption("--screenshots")
+    with running_firefox(program, tmp_path, cluster.state.consoles[HOME], folder) as visitor:
+        yield visitor

@@ -18,9 +18,9 @@ def names_its_cluster(you, cluster):
     you.see(f"luster ?{re.escape(cluster.state.cluster)}")
 
 
-@pytest.mark.parametrize("you", ["browser", "firefox"], indirect=True)
-def test_a_queue_from_its_creation_to_its_deletion(you, cluster, sqs, request):
-    name = f"orders-{request.node.callspec.id}"
+@pytest.mark.parametrize(("visitor", "name"), [("you", "orders"), ("you_in_firefox", "firefox")])
+def test_a_queue_from_its_creation_to_its_deletion(visitor, name, cluster, sqs, request):
+    you = request.getfixturevalue(visitor)
     you.sign_in()
     you.click("Create queue")
     you.fill({"Name": name, "Dead-letter queue": f"{name}-dead", "Other attributes": "MaxInFlight=7"}, "Create")
@@ -29,23 +29,23 @@ def test_a_queue_from_its_creation_to_its_deletion(you, cluster, sqs, request):
 
     you.click("Change: VisibilityTimeout")
     you.fill({"VisibilityTimeout": "-1"}, "Save")
-    you.see("VisibilityTimeout", you.page.get_by_role("alert"))
+    you.see("optional attribute.+VisibilityTimeout")
     you.fill({"VisibilityTimeout": "45"}, "Save")
-    you.see("MaxInFlight7.*VisibilityTimeout45", you.find("table", "Attributes"))
+    you.see("MaxInFlight7.*VisibilityTimeout45")
     you.click("Set attribute")
     you.fill({"Attribute": "MaxRate", "Value": "20"}, "Save")
     you.click("Change: MaxInFlight")
     you.fill({"MaxInFlight": ""}, "Save")
     you.click("Set tag")
     you.fill({"Key": "team", "Value": "billing"}, "Save")
-    you.see("teambilling", you.find("table", "Tags"))
+    you.see("teambilling")
     found = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["All"])["Attributes"]
     assert [found.get(one) for one in ("VisibilityTimeout", "MaxRate", "MaxInFlight")] == ["45", "20", None]
     assert sqs.list_queue_tags(QueueUrl=url)["Tags"]["team"] == "billing"
 
     you.click("Send message")
     you.fill({"Body": "counted"}, "Send")
-    you.see("counted", you.find("table", "Messages"))
+    you.see("countedWaiting")
     you.check_widths(name)
     you.click("Purge")
     you.see("Dry run: finished1 message would be deleted")
