@@ -119,12 +119,14 @@ def test_failures_that_nobody_watched_are_shown_and_do_not_fade(you, cluster):
         return {row["name"] for row in cluster.client(f"manager-{HOME}").get("/admin/status")["managers"]}
 
     Clients(cluster, OTHER).sns.create_topic(Name="news")
+    for_each(cluster.endpoints[THIRD], range(6), lambda client, number: client.create_queue(f"north-{number}"))
+    cluster.admin.promote("north-0", HOME)
     cluster.kill(f"manager-{THIRD}")
     wait_for(lambda: f"manager-{THIRD}" not in registered(), 120)
     you.sign_in("look", "regions")
     you.see("Degraded.*0/1 managers", you.find("region", THIRD))
     you.see(f"manager-{THIRD} went down")
-    you.see(f"moved to ({HOME}|{OTHER})")
+    you.see(f"moved to {HOME}")
 
     cluster.kill(f"node-{THIRD}", f"node-{OTHER}")
     you.go("queues")

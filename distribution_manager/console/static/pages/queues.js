@@ -152,6 +152,7 @@ function columns(cluster, activity, shares) {
     const { region, state } = cluster.node(name);
     return html`<span class="place ${toneOf(state)}">${region}${state !== "up" && " (away)"}</span>`;
   }
+  const primary = (node, { shards }) => (shards > 1 ? `${shards} shards` : place(node));
   function shadows(nodes, { shards }) {
     if (shards > 1 || !nodes.length) return "–";
     const away = nodes.toSorted().filter((node) => cluster.node(node).state !== "up");
@@ -168,7 +169,7 @@ function columns(cluster, activity, shares) {
     { title: "Deleted/s", ...now("deleted") },
     { title: "Retries/s", ...lately("retried") },
     { title: "Dead letters/s", ...lately("dead_letters") },
-    { title: "Primary", value: "primary", show: (node, { shards }) => (shards > 1 ? `${shards} shards` : place(node)) },
+    { title: "Primary", value: "primary", show: primary, kind: "text" },
     { title: "Shadows", value: "shadows", show: shadows, kind: "text muted" },
   ];
 }
