@@ -1,10 +1,11 @@
-"""Three distant regions of real processes, and headless Chromium. Run these tests by ``make test-console``."""
+"""Three distant regions of real processes, and headless browsers. Run these tests by ``make test-console``."""
 
 from __future__ import annotations
 
 import shutil
 from collections.abc import Iterator
 from contextlib import closing
+from pathlib import Path
 from typing import Any
 
 import boto3
@@ -15,21 +16,30 @@ from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.relayed_cluster import RelayedCluster
 from tests import faults
 from tests.conformance.conftest import make_client
-from tests.console.visitor import AXE, NAMES, OTHER, PLACES_MS, Visitor, token
+from tests.console.firefox import FirefoxVisitor, running_firefox
+from tests.console.visitor import AXE, HOME, NAMES, OTHER, PLACES_MS, WIDTHS, Visitor, token
 from tests.distant_regions import links_on_a_line
+
+CHROMIUM_OPTIONS = [
+    *("--disable-background-networking", "--disable-component-update", "--disable-breakpad"),
+    *("--disable-gpu", "--disable-quic", "--font-render-hinting=none"),
+]
+
+
+def installed(*names: str) -> str:
+    program = next(filter(None, map(shutil.which, names)), None)
+    if program is None or not AXE.exists():
+        pytest.skip(f"needs {names[0]} on the PATH, and axe-core, which make test-console installs")
+    return program
 
 
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Any]:
     """Not for the whole session: while Playwright runs, no other event loop can."""
     api = pytest.importorskip("playwright.sync_api", reason="make test-console installs Playwright")
-    program = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
-    if program is None or not AXE.exists():
-        pytest.skip("needs chromium on the PATH, and axe-core, which make test-console installs")
-    with api.sync_playwright() as playwright:
-        options = ["--disable-gpu", "--disable-quic", "--font-render-hinting=none"]
-        with closing(playwright.chromium.launch(executable_path=program, args=options)) as started:
-            yield started
+    options = {"executable_path": installed("chromium", "chromium-browser", "google-chrome"), "args": CHROMIUM_OPTIONS}
+    with api.sync_playwright() as playwright, closing(playwright.chromium.launch(**options)) as started:
+        yield started
 
 
 @pytest.fixture(scope="module")
@@ -55,8 +65,15 @@ def sqs(cluster: LocalCluster) -> Iterator[Any]:
 def you(browser: Any, cluster: LocalCluster, request: pytest.FixtureRequest) -> Iterator[Visitor]:
     faults.start_everything(cluster)
     folder = request.config.getoption("--screenshots")
-    size = {"viewport": {"width": 1360, "height": 850}, "device_scale_factor": 1.5 if folder else 1}
+    size = {"viewport": {"width": WIDTHS[-1], "height": 850}}
     with closing(browser.new_context(**size)) as context:
         visitor = Visitor(context.new_page(), cluster.state.consoles, folder)
         yield visitor
         assert visitor.wrong == []
+
+
+@pytest.fixture
+def you_in_firefox(cluster: LocalCluster, tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[FirefoxVisitor]:
+    program, folder = installed("firefox-esr", "firefox"), request.config.getoption("--screenshots")
+    with running_firefox(program, tmp_path, cluster.state.consoles[HOME], folder) as visitor:
+        yield visitor

@@ -1,17 +1,21 @@
 // One queue: its figures, its messages, and its replicas.
 
-import { may, post, randomHex } from "../api.js";
+import { post, randomHex } from "../api.js";
 import { duration, milliseconds, number } from "../format.js";
 import { useActivity, useLive, useSamples } from "../live.js";
 import { Chart } from "../parts/chart.js";
 import { FormDialog, openDialog } from "../parts/dialogs.js";
-import { Card, Facts, Field, Heading, Icon, Problem, Verdict, queueLink, stateBadge } from "../parts/elements.js";
+import {
+  Button, Card, Facts, Field, Heading, Icon, Problem, Verdict, queueLink, stateBadge,
+} from "../parts/elements.js";
 import { Table } from "../parts/table.js";
-import { ArrowLeftRight, Send, html, useState } from "../vendor/libraries.js";
+import { Send, html, useState } from "../vendor/libraries.js";
+import { purge } from "./acts.js";
 import { Consumers } from "./consumers.js";
 import { History } from "./history.js";
-import { Messages, namedValue } from "./messages.js";
-import { Promote } from "./moves.js";
+import { DeleteButton } from "./manage.js";
+import { Messages, namedValues } from "./messages.js";
+import { PromoteButton } from "./moves.js";
 import { PauseButton, PauseNote } from "./pause.js";
 import { oldest, ratesOf } from "./queues.js";
 import { Settings, deadLetterMark, useSettings } from "./settings.js";
@@ -48,18 +52,15 @@ export function Queue({ cluster, name }) {
   const regions = sharded
     ? cluster.regions.map((region) => region.name)
     : queue.shadows.map((node) => cluster.node(node).region).sort();
-  const promote = () => openDialog(html`<${Promote} queue=${name} regions=${regions} shards=${queue.shards} />`);
+  const target = { queue: name, settings: settings.value, changed };
+  const send = () => openDialog(html`<${NewMessage} queue=${name} changed=${changed} />`);
   return html`
     <${Heading} title=${name} about=${about}>
       <${PauseButton} queue=${queue} sources=${sources} rate=${settings.value?.max_rate} changed=${changed} />
-      ${may("operate") && queue.shadows.length > 0 && html`
-        <button onClick=${promote}>
-          <${Icon} of=${ArrowLeftRight} />Promote
-        </button>`}
-      ${may("operate") && html`
-        <button class="primary" onClick=${() => openDialog(html`<${NewMessage} queue=${name} changed=${changed} />`)}>
-          <${Icon} of=${Send} />Send message
-        </button>`}
+      ${queue.shadows.length > 0 && html`<${PromoteButton} queue=${name} regions=${regions} shards=${queue.shards} />`}
+      <${Button} needs="operate" class="risky" onClick=${() => purge(name, changed)}>Purge<//>
+      <${DeleteButton} target=${target} />
+      <${Button} needs="operate" class="primary" onClick=${send}><${Icon} of=${Send} />Send message<//>
     <//>
     <${Problem} error=${found.error} />
     <${Verdict} of=${queue.verdict} />
@@ -72,7 +73,7 @@ export function Queue({ cluster, name }) {
       ...(sharded ? { Shards: queue.shards } : { Primary: cluster.node(queue.primary).region }),
     }} />
     ${!deadLetters && consumers}
-    <${Messages} queue=${name} sharded=${sharded} changes=${changes} changed=${changed} deadLetters=${deadLetters} />
+    <${Messages} queue=${name} depth=${queue.depth} ...${{ sharded, changes, changed, deadLetters }} />
     ${deadLetters && consumers}
     <div class="pair">
       <${Card} title="Depth">
@@ -85,7 +86,7 @@ export function Queue({ cluster, name }) {
       <//>
     </div>
     <${History} queue=${name} changed=${changed} />
-    <${Settings} queue=${name} settings=${settings} />
+    <${Settings} target=${target} error=${settings.error} />
     <${Replicas} cluster=${cluster} name=${name} sharded=${sharded} key=${sharded} />`;
 }
 
@@ -116,18 +117,29 @@ export function Replicas({ cluster, name, sharded }) {
     <//>`;
 }
 
+export const MessageFields = ({ name, rows }) => html`
+  <${Field} label="Body" name="body" tag="textarea" rows=${rows} required />
+  <${Field} label="Attributes" name="lines" tag="textarea" rows="2"
+    hint="One name=value in each line. With a type: amount:Number=5" />
+  <${Field} label="Group" name="group" required=${name.endsWith(".fifo")} />`;
+
+export function messageOf({ body, group, lines }) {
+  const typed = namedValues(lines).map(([left, value]) => {
+    const [name, type = "String"] = left.split(/:(.*)/);
+    return [name, { type, value }];
+  });
+  return { body, group, attributes: Object.fromEntries(typed) };
+}
+
 function NewMessage({ queue, changed }) {
   const [job] = useState(() => randomHex(16)); // a second try after an error sends no second message
-  async function send({ body, group, lines }) {
-    const attributes = Object.fromEntries(lines.split("\n").filter(Boolean).map(namedValue));
-    const { id } = await post("messages/send", { queue, job }, { body, group, attributes });
+  async function send(values) {
+    const { id } = await post("messages/send", { queue, job }, messageOf(values));
     changed();
     return `Message ${id} is sent.`;
   }
   return html`
     <${FormDialog} title="Send a message to ${queue}" verb="Send" act=${send}>
-      <${Field} label="Body" name="body" tag="textarea" rows="7" required />
-      <${Field} label="Attributes" name="lines" tag="textarea" rows="2" hint="One name=value in each line." />
-      <${Field} label="Group" name="group" required=${queue.endsWith(".fifo")} />
+      <${MessageFields} name=${queue} rows="7" />
     <//>`;
 }
