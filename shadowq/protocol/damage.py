@@ -31,7 +31,8 @@ RowKey = tuple[Annotated[int, Meta(ge=0, le=KEY_MAX)], Annotated[int, Meta(ge=0,
 class Wanted(Value, frozen=True):
     """Log entries, and rows that have a message. ``checkpoint``: of the replica that asks.
 
-    ``snapshot``: it may need one that has all committed entries.
+    ``snapshot``: it may need one that has all committed entries. ``sends``: by key, the id and the counted bytes of
+    messages whose contents it wants, for a replica that has their sends but cannot apply them.
     """
 
     shard: ShardKey
@@ -39,6 +40,7 @@ class Wanted(Value, frozen=True):
     entries: list[Position]
     rows: list[RowKey]
     snapshot: bool
+    sends: dict[int, tuple[tuple[int, int, int], int]] = {}
 
 
 class Supplied(Value, frozen=True):

@@ -163,7 +163,14 @@ class Repairs:
             elif (kind, key) != INDEX:
                 self._checked.clear(shard, [(kind, key)])
                 self._go_on(replica)
-        return Wanted(shard, replica.checkpoint, entries, rows, replica.suspended)
+        sends = {}
+        if self._cases[shard].skipped and not replica.suspended and INDEX not in notes:
+            try:
+                keys = (key for kind, key in rows if kind == Kind.CONTENT)
+                sends = {key: send for key in keys if (send := replica.machine.send_of(key))}
+            except DamagedError as error:
+                self.met(error)
+        return Wanted(shard, replica.checkpoint, entries, rows, replica.suspended, sends)
 
     def supply(self, wanted: Wanted) -> Supplied:
         """Answers any node's round, also this one's own: the memory may have what the disk has not."""

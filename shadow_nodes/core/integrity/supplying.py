@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
 
 from shadow_nodes.core.integrity.checked_store import ENTRY, CheckedStore
-from shadow_nodes.core.integrity.mending import stored_entry, stored_row
+from shadow_nodes.core.integrity.mending import sent_in, stored_entry, stored_row
+from shadow_nodes.core.machine.backlog.message import counted_bytes
 from shadow_nodes.core.machine.backlog.stored_content import whole
 from shadow_nodes.core.machine.checkpoints.rows import OUTBOX_KINDS, Kind
 from shadow_nodes.core.machine.outbox import stand_in_row
 from shadow_nodes.core.replica import Replica
-from shadow_nodes.core.store_interface import DAMAGED, NOT_INTACT, LogEntry
+from shadow_nodes.core.store_interface import DAMAGED, NOT_INTACT, LogEntry, RowKey
 from shadowq.protocol.commands import Export, Restore, decode_entry, encode
 from shadowq.protocol.damage import Supplied, Wanted
 from shadowq.protocol.errors import DamagedError
@@ -41,6 +43,8 @@ def supply(node: str, wanted: Wanted, replica: Replica, checked: CheckedStore) -
             lacks.append((kind, key))
         elif value is not None and value not in NOT_INTACT:
             rows[kind, key], left_bytes = value, left_bytes - len(value)
+    if replica.suspended and wanted.sends:
+        rows = dict(_unapplied_contents(wanted, replica, checked)) | rows
     entries, damaged, log = list[LogEntry](), list[LogEntry](), replica.log
     for at in wanted.entries[:WANTED_MAX]:
         if left_bytes <= 0 or not (log.start.seq < at.seq <= log.last.seq and log.holds(at)):
@@ -57,6 +61,19 @@ def supply(node: str, wanted: Wanted, replica: Replica, checked: CheckedStore) -
     serves = not replica.suspended
     is_whole = serves and shard not in checked.damage
     return Supplied(node, entries, rows, lacks, replica.checkpoint, serves, is_whole, damaged, outbox_seq)
+
+
+def _unapplied_contents(wanted: Wanted, replica: Replica, checked: CheckedStore) -> Iterator[tuple[RowKey, bytes]]:
+    """A suspended replica may wait for the asker's snapshot, while only its own log has what the asker lacks."""
+    sends = {identity: (key, size_bytes) for key, (identity, size_bytes) in wanted.sends.items()}
+    items = checked.store.read_log(replica.shard, replica.checkpoint.seq, replica.log.last.seq, SEARCHED_LOG_BYTES_MAX)
+    left_bytes = SUPPLIED_BYTES_MAX
+    for entry in (decode_entry(item.data) for item in items if item.data not in NOT_INTACT):
+        for identity, content in sent_in(entry):
+            key, size_bytes = sends.pop(identity, (0, -1))
+            if size_bytes == counted_bytes(content) and left_bytes > 0:
+                left_bytes -= size_bytes
+                yield (Kind.CONTENT.value, key), encode(content)
 
 
 def _row(replica: Replica, checked: CheckedStore, kind: int, key: int) -> bytes | None:

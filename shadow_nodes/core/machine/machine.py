@@ -520,6 +520,11 @@ class Machine:
     def content_in_memory(self, key: int) -> Content | None:
         return self._state.table.in_memory(key)
 
+    def send_of(self, key: int) -> tuple[tuple[int, int, int], int] | None:
+        """Return the id and the counted bytes of a message that was sent here, and is a task or in the window."""
+        one = self._state.find(key)
+        return ((one.session, one.counter, one.index), one.size_bytes) if one and one.source is None else None
+
     def barred_calls(self) -> list[bytes]:
         """The fingerprints of the sends that have a bar."""
         return [call for call, _ in self._state.send_bars.listed(self.now_ms)]
