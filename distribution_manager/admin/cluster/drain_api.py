@@ -8,12 +8,11 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import defaultdict
-from typing import cast
+from typing import Final, cast
 
 from msgspec.structs import asdict
 
 from distribution_manager.admin.handlers import Handlers, transact
-from distribution_manager.admin.monitoring.availability_counts import QUEUES_NAMED_MAX
 from distribution_manager.admin.route_dispatch import Call, RefusalError, Slowly, handles
 from distribution_manager.core.etcd.records import Drain, encode_record
 from distribution_manager.core.etcd.transactions import Put, Remove, Transaction
@@ -23,6 +22,8 @@ from distribution_manager.core.placement.placement import Preferences, Site
 from distribution_manager.core.placement.queue_preferences import preferences_of
 from shadowq.admin import routes
 from shadowq.admin.placement import DrainQuery, DrainState, StuckQueues
+
+STUCK_NAMED_MAX: Final = 5
 
 
 class DrainApi(Handlers):
@@ -86,7 +87,7 @@ def _stuck(directory: Directory, found: DrainProgress, sites: list[Site]) -> lis
                 alone = "there is no shadow to promote. Raise ShadowFactor, and widen AllowedRegions if it is set"
                 stuck["; ".join(sorted(reasons)) or alone].add(queue.name)
     return [
-        {"reason": reason, "count": len(names), "queues": sorted(names)[:QUEUES_NAMED_MAX]}
+        {"reason": reason, "count": len(names), "queues": sorted(names)[:STUCK_NAMED_MAX]}
         for reason, names in stuck.items()
         if names
     ]
