@@ -38,7 +38,7 @@ from shadow_nodes.core.store_interface import Store
 from shadow_nodes.credentials import Credentials
 from shadow_nodes.group_commit_driver import NodeDriver
 from shadow_nodes.health import NodeHealth
-from shadow_nodes.history_keeper import HistoryKeeper
+from shadow_nodes.history_retention import HistoryRetention
 from shadow_nodes.joining import Joining
 from shadow_nodes.metrics import NodeMetrics
 from shadow_nodes.scrubber import Scrubber
@@ -173,12 +173,12 @@ class NodeServer:
         tasks = BackgroundTasks(log, "a background task has failed")
         self._running.push_async_callback(tasks.cancel)
         tasks.start(self.scrubber.run())
-        keeper = HistoryKeeper(self.driver, self.settings, peers, self._disk_space)
-        keeper.add_to(app)
-        self.metrics.registry.register(keeper)
-        keeper.share_budget()
-        tasks.start(keeper.run())
-        tasks.start(keeper.copy_missing())
+        retention = HistoryRetention(self.driver, self.settings, peers, self._disk_space)
+        retention.add_to(app)
+        self.metrics.registry.register(retention)
+        retention.share_budget()
+        tasks.start(retention.run())
+        tasks.start(retention.copy_missing())
         RecoveryRoutes(self.driver).add_to(app)
         RestoreRoutes(self.driver, copy_room).add_to(app)
         self._listener = BoundedRunner(app, self._credentials.is_member)

@@ -117,7 +117,7 @@ class NodeConfig(msgspec.Struct, frozen=True):
     history_ms: int = 1000 * HISTORY_SECONDS_DEFAULT
     """For queues that set no time of their own."""
     copies_history: bool = False
-    """A history keeper gets what a replica lacks after a snapshot, so owners may wait for that."""
+    """history_retention.py copies what a replica lacks after a snapshot, so owners may wait for that."""
 
 
 class NodeBatch(msgspec.Struct):
@@ -155,7 +155,7 @@ class NodeCore:
             config.node, self.checked, self.replicas, self._pending, copies=self.copies, room=self.room
         )
         self.lacking: tuple[ShardKey, ...] = ()
-        """The history keeper wants the peers of these shards, and finds them in ``history_peers``."""
+        """history_retention.py wants the peers of these shards, and finds them in ``history_peers``."""
         self.history_peers: dict[ShardKey, dict[str, str]] = {}
         self._to_list: dict[LinkId, list[ShardKey]] = {}
         """For each ListShards that is being answered: the shards of its further pages."""

@@ -36,7 +36,7 @@ class RetainedLog:
     def __init__(self, shard: ShardKey, store: Store, writes: WriteBuffer, bytes_max: int) -> None:
         self._shard, self._store, self._writes, self._bytes_max = shard, store, writes, bytes_max
         self.share_bytes = bytes_max
-        """So much of the log may stay: see history_keeper.py."""
+        """So much of the log may stay: see history_retention.py."""
         self.was_cut = False
         """The log has lost entries for another reason than their age."""
         self.expired_seq = 0

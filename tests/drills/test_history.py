@@ -163,7 +163,7 @@ def test_the_history_moves_with_its_queue_to_other_regions(tmp_path):
         ]
         for queue in queues:
             fill(queue, 20)
-            you.says("history", queue.name, "--erase")
+            you.says("history", queue.name, "--erase", "--yes")
         since = moment()
         for queue in queues:
             fill(queue, 20)
@@ -210,7 +210,7 @@ def test_a_lone_replica_that_missed_an_erasure_gives_no_body(tmp_path):
         consume(queue, 1)
         time.sleep(1)
         cluster.kill("node-c")
-        you.says("history", "orders", "--erase")
+        you.says("history", "orders", "--erase", "--yes")
         cluster.kill("node-a", "node-b")
         cluster.launch("node-c")
         wait_for(lambda: "most replicas do not answer" in you.run("log", "orders")[1], WAIT_S)

@@ -215,8 +215,10 @@ def test_without_history_no_interface_gives_a_body(sqs, you, how):
     identity = queue.send(secret)
     consume(queue, 1)
     if how == "erased":
+        for option in "--erase", "--keep=1h":
+            assert f"Cluster in {you.cluster.data_dir}" in you.fails("history", queue.name, option)
         assert secret in you.says("trace", secret)
-        you.says("history", queue.name, "--erase")
+        you.says("history", queue.name, "--erase", "--yes")
     for words in (
         ["log", queue.name, "--bodies"],
         ["log", queue.name, "--bodies", "--from", 1, "--partial"],
@@ -227,7 +229,7 @@ def test_without_history_no_interface_gives_a_body(sqs, you, how):
     ):
         assert secret not in you.run(*words)[1]
     assert queue.receive() == copy.receive() == []
-    you.says("history", queue.name, "--keep", "default")
+    you.says("history", queue.name, "--keep", "default", "--yes")
     assert secret not in you.run("log", queue.name, "--bodies")[1]
     since = moment()
     queue.send("new")
@@ -249,7 +251,7 @@ def test_a_range_before_the_horizon_fails_and_names_the_time(sqs, you):
     queue.send("gone")
     consume(queue, 1)
     queue.send("old")
-    you.says("history", queue.name, "--erase")
+    you.says("history", queue.name, "--erase", "--yes")
     erased = moment()
     queue.send("new")
     consume(queue, 2)
@@ -309,9 +311,9 @@ def test_a_trace_says_where_it_cannot_follow(clients, sqs, you):
 @pytest.mark.slow
 def test_a_period_that_an_archive_overrides_is_reported(clients, you):
     clients.sns.create_topic(Name="archived", Attributes={"ArchivePolicy": '{"MessageRetentionPeriod": 30}'})
-    assert "ArchivePolicy is longer" in you.says("history", "topic:archived", "--keep", "none")
-    assert "ArchivePolicy" not in you.says("history", "topic:archived", "--keep", "40d")
-    assert "ArchivePolicy" not in you.says("history", "topic:archived", "--keep", "default")
+    assert "ArchivePolicy is longer" in you.says("history", "topic:archived", "--keep", "none", "--yes")
+    assert "ArchivePolicy" not in you.says("history", "topic:archived", "--keep", "40d", "--yes")
+    assert "ArchivePolicy" not in you.says("history", "topic:archived", "--keep", "default", "--yes")
 
 
 def test_celery_runs_an_undone_task_again_but_none_that_was_revoked_or_retried(cluster, you, tmp_path):

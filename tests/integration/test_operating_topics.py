@@ -74,7 +74,7 @@ def test_a_topic_s_tag_follows_an_operator_s_change(cluster: LocalCluster, clien
     arn = clients.sns.create_topic(Name="kept", Tags=[{"Key": "shadowq:history-seconds", "Value": "60"}])["TopicArn"]
     assert tags() == ["60"]
     for period, shown in ("1h", ["3600"]), ("default", []):
-        run(cluster, f"history topic:kept --keep {period}")
+        run(cluster, f"history topic:kept --keep {period} --yes")
         until(lambda shown=shown: tags() == shown)
     clients.sns.delete_topic(TopicArn=arn)
 

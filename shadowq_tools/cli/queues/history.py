@@ -13,10 +13,12 @@ from shadowq.admin import routes
 from shadowq.admin.log import ACCEPT_GAPS, QueueHistory, ReplayLine, ReplayOptions, TraceLine, TraceQuery, UndoQuery
 from shadowq.client.admin import ClusterError
 from shadowq.protocol.ids import is_message_id
+from shadowq.protocol.limits import HISTORY_SECONDS_DEFAULT
 from shadowq.telemetry.logs import printable, time_text
 from shadowq.text.terminal import notify, say
 from shadowq_tools.cli.arguments import REPEATED_PAIR, duration_s, positive_number, print_result, time_ms
 from shadowq_tools.cli.cluster_selection import add_cluster_command, admin_client, choose_cluster
+from shadowq_tools.cli.confirmation import add_yes, confirm
 from shadowq_tools.cli.monitoring.operation_log import add_partial, add_range_command, range_of
 from shadowq_tools.cli.progress import ProgressBar
 
@@ -35,6 +37,7 @@ def add_commands(commands: Any) -> None:
     add = history.add_mutually_exclusive_group().add_argument
     add("--keep", type=_period, metavar="TIME", help="keep it for this long, such as 30d; none keeps none; or default")
     add("--erase", action="store_true", help="erase all of it up to now; this cannot be undone")
+    add_yes(history)
 
     trace = add_cluster_command(commands, "trace", run_trace, "tell what happened to a message, also after it is gone")
     add = trace.add_argument
@@ -98,12 +101,16 @@ def _query(options: argparse.Namespace, flags: Iterable[str] = (), **named: obje
 
 
 def run_history(options: argparse.Namespace) -> int:
-    request = (
-        routes.ERASE_HISTORY({"queue": options.queue}) if options.erase else routes.HISTORY({"queue": options.queue})
-    )
-    if options.keep is not None:
-        request = routes.SET_HISTORY({"queue": options.queue, "seconds": options.keep})
-    history = admin_client(options).call(request)
+    client, queue = admin_client(options), options.queue
+    history = client.call(routes.HISTORY({"queue": queue}))
+    if options.erase:
+        confirm(options, f"This erases the whole history of {queue}. No earlier delete can be undone afterwards.")
+        history = client.call(routes.ERASE_HISTORY({"queue": queue}))
+    elif options.keep is not None:
+        kept_s = HISTORY_SECONDS_DEFAULT if history["seconds"] is None else history["seconds"]
+        if int(options.keep or HISTORY_SECONDS_DEFAULT) < kept_s:
+            confirm(options, f"This shortens the history of {queue}, and erases what is older.")
+        history = client.call(routes.SET_HISTORY({"queue": queue, "seconds": options.keep}))
     if options.keep and history["seconds"] != int(options.keep):
         notify("the topic's ArchivePolicy is longer, and applies until it is set to {}")
     print_result(options, history, _history_text(history, is_erased=options.erase))

@@ -64,7 +64,7 @@ class _Check(NamedTuple):
     is_short: bool
 
 
-class HistoryKeeper(Collector):
+class HistoryRetention(Collector):
     def __init__(
         self, driver: NodeDriver, settings: NodeSettings, peers: PeerHttp, disk_space: Callable[[], DiskSpace]
     ) -> None:

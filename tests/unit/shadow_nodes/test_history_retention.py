@@ -8,7 +8,7 @@ import pytest
 
 from shadow_nodes.core import history
 from shadow_nodes.core.replica_checkpoints import make_checkpoint
-from shadow_nodes.history_keeper import HistoryKeeper
+from shadow_nodes.history_retention import HistoryRetention
 from shadow_nodes.storage.memory import MemoryStore
 from shadowq.now import Now
 from shadowq.protocol import versions
@@ -24,7 +24,7 @@ def check(shard):
         expire_history=lambda replica: history.expire(replica, NOW_MS - PERIOD_MS),
     )
     driver = SimpleNamespace(core=core, now=lambda: Now(NOW_MS, NOW_MS))
-    HistoryKeeper(driver, None, None, None)._check(shard.replica, None)
+    HistoryRetention(driver, None, None, None)._check(shard.replica, None)
     shard.write()
 
 
