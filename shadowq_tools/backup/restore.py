@@ -161,7 +161,7 @@ class _Restorer:
         self._credentials = succession.still_valid(manifest, later, self._catalog, record, self._revoked)
         for key, one in manifest.access.credentials().items():
             if key not in self._credentials and any(fnmatchcase(key.partition("/")[2], it) for it in self._wish.revive):
-                self._credentials[key] = replace(one, created_ms=self._catalog.unix_ms)  # It is a new credential.
+                self._credentials[key] = succession.revived(one, self._catalog.unix_ms)
             elif key not in self._credentials and key not in held:
                 self._skipped.append(key.partition("/")[2])
 

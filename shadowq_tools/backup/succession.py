@@ -9,7 +9,10 @@ from __future__ import annotations
 from collections.abc import Collection, Set
 from contextlib import suppress
 
+from msgspec.structs import replace
+
 from distribution_manager.admin.backup_messages import Access, Catalog
+from distribution_manager.core.etcd.records import AccessKeyRecord
 from distribution_manager.core.metadata.revocations import Credential, name_of, names_against
 from shadowq.admin import routes
 from shadowq.admin.backup import BackupRecord
@@ -49,6 +52,13 @@ def has_forgotten(backup: Manifest, record: BackupRecord | None) -> bool:
 
 def unrevoked(access: Access, revoked: Set[str]) -> dict[str, Credential]:
     return {key: one for key, one in access.credentials().items() if revoked.isdisjoint(names_against(key, one))}
+
+
+def revived(credential: Credential, unix_ms: int) -> Credential:
+    """Returns it as a new credential, which no revocation covers."""
+    if isinstance(credential, AccessKeyRecord):
+        return replace(credential, created_ms=unix_ms, first_created_ms=0)
+    return replace(credential, created_ms=unix_ms)
 
 
 def still_valid(
