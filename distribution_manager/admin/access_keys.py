@@ -223,7 +223,8 @@ class AccessKeysApi:
         for _ in range(REVOKE_ATTEMPTS_MAX):
             current, read = Directory(), await transact(self.driver, Transaction([], [], [key]))
             current.outcome(read)
-            removal = revoke(current if read.found else self._directory, key, self.driver.cluster.version)
+            known = current if read.found else self._directory
+            removal = revoke(known, key, self.driver.cluster.version, with_later_records=True)
             if (
                 await transact(self.driver, replace(removal, compares=[Compare(key, current.revision(key))]))
             ).succeeded:

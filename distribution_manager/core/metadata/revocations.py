@@ -26,13 +26,18 @@ def name_of(key: str, credential: Credential | None) -> str:
 
 def names_against(key: str, credential: Credential | None) -> set[str]:
     """Returns the names of the revocations that would cover this credential."""
-    return {name_of(key, credential), name_of(key, None)}
+    return {name_of(key, credential), _name_of_all(key, credential), name_of(key, None)}
 
 
-def revoke(directory: Directory, key: str, version: int) -> Transaction:
+def _name_of_all(key: str, credential: Credential | None) -> str:
+    """It covers all records of an access key, also the later ones that a restored etcd lacks (key_changes.py)."""
+    return f"{key}/{credential.born_ms}-all" if isinstance(credential, AccessKeyRecord) else name_of(key, credential)
+
+
+def revoke(directory: Directory, key: str, version: int, *, with_later_records: bool = False) -> Transaction:
     if version < versions.RECORDED_REVOCATIONS:
         return Transaction([], [Remove(key)])
-    record = PREFIX + name_of(key, directory.credential(key))
+    record = PREFIX + (_name_of_all if with_later_records else name_of)(key, directory.credential(key))
     return Transaction([], [Remove(key), Put(record, b"{}")], [record])
 
 

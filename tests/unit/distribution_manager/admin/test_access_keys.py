@@ -13,18 +13,22 @@ from typing import Any
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
+from msgspec.structs import replace
 
 from distribution_manager.access.secret_encryption import SecretCipher
 from distribution_manager.admin.access_keys import AccessKeysApi
+from distribution_manager.admin.backup_messages import Access
 from distribution_manager.admin.route_dispatch import add_routes
-from distribution_manager.core.etcd.records import AccessKeyRecord, encode_record
+from distribution_manager.core.etcd.records import AccessKeyRecord, decode_record, encode_record
 from distribution_manager.core.etcd.transactions import Put, Transaction
+from distribution_manager.core.metadata.key_changes import puts_for
 from distribution_manager.core.metadata.revocations import names_against
 from shadowq.admin import routes
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.protocol import versions
 from shadowq.text.terminal import FAILED
 from shadowq_tools import cli
+from shadowq_tools.backup.succession import revived, unrevoked
 from tests.unit.distribution_manager.memory_manager import MemoryManager, start_memory_manager
 
 SECRET = "s3cr3t-s3cr3t-s3cr3t"
@@ -203,3 +207,15 @@ async def test_a_rotation_can_be_repeated_and_revokes_the_eternal_record(manager
     assert names_against("keys/AKIA1", eternal) & directory.revoked.keys()
     assert not names_against("keys/AKIA1", old) & directory.revoked.keys()
     assert eternal.created_ms <= directory.revocations["keys/AKIA1"] < old.created_ms, "what a second etcd is told"
+
+
+async def test_a_revocation_covers_the_changes_that_etcd_has_lost(manager: MemoryManager, address: str) -> None:
+    """etcd returns to a snapshot from before a change. The key is revoked there, and a backup has the later record."""
+    client, directory = AdminClient([f"http://{address}"]), manager.core.directory
+    manager.core.env.version = versions.NEWEST
+    await asyncio.to_thread(client.create_access_key, KEY)
+    put, *_ = puts_for(first := directory.access_keys["AKIA1"], replace(first, grants=()), first.created_ms + 1)
+    backup = Access([decode_record(AccessKeyRecord, put.key, put.value)])
+    await asyncio.to_thread(client.revoke_access_key, "AKIA1")
+    assert not unrevoked(backup, directory.revoked.keys())
+    assert unrevoked(Access.of({put.key: revived(backup.keys[0], first.created_ms + 2)}), directory.revoked.keys())
