@@ -2,7 +2,7 @@
 
 Model: a source has one *keeper*, whose name has the source's id. It is an ordinary queue, made at the first need
 (service/keepers.py). Until it exists, the messages wait in the source's outbox.
-Invariants: it is placed and encrypted like its source. No access key can read it, whatever names its grants match.
+Invariants: it is placed and encrypted like its source. No access key reads or deletes it, whatever its grants match.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from shadowq.protocol.topics import TOPIC_PREFIX
 
 KEEPER_PREFIX = "shadowq-undelivered-"
 _NAME = re.compile(rf"{KEEPER_PREFIX}.*-[0-9a-f]{{16}}(\.fifo)?")
-_ALLOWED = ("DeleteQueue", "GetQueueAttributes", "GetQueueUrl")
+_ALLOWED = ("GetQueueAttributes", "GetQueueUrl")
 _DENY = {"Effect": "Deny", "Principal": "*", "NotAction": [f"sqs:{one}" for one in _ALLOWED], "Resource": "*"}
 
 

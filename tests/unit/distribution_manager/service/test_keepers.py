@@ -43,7 +43,7 @@ def test_a_keeper_is_placed_and_encrypted_like_its_source() -> None:
 
 
 @pytest.mark.parametrize("enforced", [True, False])
-async def test_no_client_creates_reads_or_changes_a_keeper(manager: MemoryManager, enforced: bool) -> None:
+async def test_no_client_creates_reads_changes_or_deletes_a_keeper(manager: MemoryManager, enforced: bool) -> None:
     queues = manager.queues
     source = await queues.create_queue("q", {}, {})
     with pytest.raises(InvalidQueueNameError):
@@ -51,7 +51,7 @@ async def test_no_client_creates_reads_or_changes_a_keeper(manager: MemoryManage
     await create_keeper(queues, source)
     queues.access.enforced = enforced
     admin = Principal("1", "1", "admin", queues.access.account, [Grant(("*",), ("*",))])
-    for action in ACTIONS - {"DeleteQueue", "GetQueueAttributes", "GetQueueUrl"}:
+    for action in ACTIONS - {"GetQueueAttributes", "GetQueueUrl"}:
         with pytest.raises(AccessDeniedError):
             await queues.open_queue(keeper_name(source), action, admin, {})
 
