@@ -12,8 +12,10 @@ from distribution_manager.access.key_cache import ACCOUNT
 from distribution_manager.access.policy_conditions import PolicyError
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.queue_config.history_attributes import ARCHIVE, HISTORY
+from distribution_manager.core.queue_config.keeper_queues import inherited, keeper_name, source_id
 from distribution_manager.core.queue_config.queue_attributes import (
     ALLOWED_REGIONS,
+    SHADOW_FACTOR,
     asked_encryption,
     effective,
     redrive_policy,
@@ -90,6 +92,7 @@ class HonouredSettings(QueueFinder):
     async def check_honoured_change(self, queue: QueueMetadata, changes: Mapping[str, str | None]) -> None:
         """Run ``check_honoured``, and refuse regions to which the queue's own dead-letter queue is not confined."""
         self.check_honoured(changes)
+        self._check_not_inherited(queue, changes)
         after = {**queue.attributes, **changes}
         name = asked_encryption(after)
         if name and (reason := self._why_plain_schedules(after if name in changes else changes)):
@@ -105,6 +108,14 @@ class HonouredSettings(QueueFinder):
             if not (regions and regions.issubset(region_names(allowed))):
                 reason = f"Its dead letters would be stored elsewhere: first set {ALLOWED_REGIONS}={allowed} on {name}."
                 raise InvalidAttributeError(ALLOWED_REGIONS, reason)
+
+    def _check_not_inherited(self, queue: QueueMetadata, changes: Mapping[str, str | None]) -> None:
+        """A sweep would undo a change of what a keeper takes from its source."""
+        source = self._directory.queues.get(source_id(queue.name))
+        if source is None or keeper_name(source) != queue.name:
+            return
+        for name in filter(changes.__contains__, (*inherited(source), SHADOW_FACTOR)):
+            raise InvalidAttributeError(name, f"This queue follows its source: set it on {source.name}.")
 
     def check_policy(self, name: str, policy: str | None) -> None:
         if not policy:

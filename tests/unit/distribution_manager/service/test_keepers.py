@@ -11,7 +11,7 @@ from distribution_manager.access.policy import ACTIONS
 from distribution_manager.access.principals import INTERNAL, Principal
 from distribution_manager.core.etcd.records import Grant, QueueMetadata
 from distribution_manager.core.queue_config.keeper_queues import is_keeper, keeper_attributes, keeper_name, source_id
-from distribution_manager.service.errors import InvalidQueueNameError
+from distribution_manager.service.errors import InvalidAttributeError, InvalidQueueNameError
 from distribution_manager.service.keepers import create_keeper, sweep_keepers
 from shadowq.protocol.commands import Content, Purge
 from shadowq.protocol.text_validation import is_queue_name
@@ -71,3 +71,16 @@ async def test_a_keeper_follows_its_source_and_outlasts_it_until_it_is_empty(man
     await queues.execute(keeper, keeper.home, Purge(), INTERNAL)
     await sweep_keepers(queues)
     assert list(queues.queue_names()) == []
+
+
+async def test_what_a_sweep_would_undo_is_refused(manager: MemoryManager) -> None:
+    queues = manager.queues
+    source = await queues.create_queue("q", {}, {})
+    await create_keeper(queues, source)
+    keeper = manager.find(keeper_name(source))
+    for change in {"HistorySeconds": "0"}, {"ShadowFactor": "1"}:
+        with pytest.raises(InvalidAttributeError, match="set it on q"):
+            await queues.change_queue(keeper, INTERNAL, change)
+    await queues.change_queue(keeper, INTERNAL, {"MessageRetentionPeriod": "60"})
+    await queues.delete_queue(source, INTERNAL)
+    assert (await queues.change_queue(keeper, INTERNAL, {"HistorySeconds": "0"})).attributes["HistorySeconds"] == "0"
