@@ -133,6 +133,10 @@ def test_a_queue_is_created_with_its_dead_letter_queue_and_changed(cluster, aws,
         ("queues purge plain", "add --yes"),
         ("queues purge plain --resume=a:0:b:c", "--resume needs"),
         ("queues purge plain --resume=a:0:b", "the bound is not"),
+        ("queues purge plain --resume=a:0", "the whole text"),
+        ("queues purge plain --resume=a", "the whole text"),
+        ("queues create a --dead-letter-queue=", "the name is empty"),
+        ("topics subscribe plain plain --dead-letter-queue=", "the name is empty"),
         ("queues delete plain", "add --yes"),
         ("queues delete absent --yes", "there is no queue absent"),
         ("topics create a/b", "a topic's name has 1 to 256"),
@@ -150,7 +154,7 @@ def test_a_queue_is_created_with_its_dead_letter_queue_and_changed(cluster, aws,
         ("keys create a --full-access --expires=2020-01-01", "has passed"),
         ("keys create a --full-access --expires=1960-01-01", "has passed"),
         ("keys create a --full-access --expires=99999999999d", "before the year 2200"),
-        ("keys rotate ADMIN --overlap=400d", "overlap_s"),
+        ("keys rotate ADMIN --overlap=400d", "longer than 366 days"),
         ("keys rotate ABSENT --overlap=1h", "no such access key"),
         ("keys change ADMIN", "say what the key may do"),
         ("keys change ADMIN --allow=Sing:a", "is not an SQS action"),
@@ -221,6 +225,19 @@ def test_a_queue_is_deleted_only_with_the_messages_that_were_counted(aws, shadow
     assert "NonExistentQueue" in code_of(aws.sqs.get_queue_url, QueueName=queue.name)
 
 
+def test_a_topic_is_deleted_only_with_the_subscriptions_that_were_named(aws, shadowq):
+    queue, arn = Queue(aws.sqs), aws.sns.create_topic(Name="late")["TopicArn"]
+    endpoint = shadowq("queues", "show", queue.name, "--json")["arn"]
+
+    def subscribe():
+        aws.sns.subscribe(TopicArn=arn, Protocol="sqs", Endpoint=endpoint)
+
+    said = shadowq("topics", "delete", "late", answer="yes\n", meanwhile=subscribe, fails=True)
+    assert f"is not deleted: {queue.name}" in said
+    assert f"its subscriptions: {queue.name}" in shadowq("topics", "delete", "late", answer="yes\n")
+    assert shadowq("topics", "list", "--search=late") == "no topic matches\n"
+
+
 def test_a_test_publish_foretells_a_real_one(aws, shadowq):
     queues = {name: Queue(aws.sqs, name=f"news-{name}") for name in ("all", "big", "closed", "gone", "red")}
     shadowq("topics", "create", "news", "DisplayName=News", "--tag=team=a")
@@ -287,6 +304,13 @@ def test_a_key_is_rotated_changed_and_seen_in_use(cluster, aws, shadowq):
     until(lambda: code_of(senders[1].send_message, QueueUrl=queue.url, MessageBody="x") == "AccessDenied")
     assert (row(shadowq, new)["expires"], row(shadowq, new)["created"]) == (None, after["created"])
     until(lambda: row(shadowq, old)["last_used"])
+
+
+def test_the_rotation_of_an_expired_key_promises_no_overlap(shadowq):
+    key = shadowq("keys", "create", "late", "--full-access", "--expires=5s", "--json")
+    until(lambda: row(shadowq, key)["expired"])
+    said = shadowq("keys", "rotate", key["AccessKeyId"], "--overlap=1h", "--expires=1d")
+    assert "the old key has EXPIRED" in said
 
 
 async def lose_records(cluster, keys):

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Any
 
 from shadowq.admin import routes
-from shadowq.admin.access import GrantRow, KeyChange, KeyRow, NewKey, Successor
+from shadowq.admin.access import OVERLAP_SECONDS_MAX, GrantRow, KeyChange, KeyRow, NewKey, Successor
 from shadowq.client.admin import ClusterError
 from shadowq.protocol.errors import ConfigError
 from shadowq.text.terminal import FAILED, fail, notify
@@ -63,7 +63,7 @@ def add_commands(commands: Any) -> None:
     rotate = add_cluster_command(actions, "rotate", run_rotate, text)
     rotate.add_argument("id", metavar="ID", help="the old key's id")
     text = "for how long both keys work, such as 15m or 7d"
-    rotate.add_argument("--overlap", type=duration_s, required=True, metavar="DURATION", help=text)
+    rotate.add_argument("--overlap", type=_overlap_s, required=True, metavar="DURATION", help=text)
     _add_expiry(rotate, "the old key's lifetime")
 
     change = add_cluster_command(actions, "change", run_change, "replace all of a key's grants, or set its expiry")
@@ -96,6 +96,12 @@ def _add_grants(command: argparse.ArgumentParser) -> None:
 def _add_expiry(command: argparse.ArgumentParser, default: str) -> None:
     text = f"after a duration such as 90d, at a time such as 2030-01-31T12:00:00Z, or never (default: {default})"
     command.add_argument("--expires", type=_expiry_ms, metavar="WHEN", help=text)
+
+
+def _overlap_s(text: str) -> int:
+    if (seconds := duration_s(text)) > OVERLAP_SECONDS_MAX:
+        raise argparse.ArgumentTypeError(f"{text!r} is longer than {OVERLAP_SECONDS_MAX // 86_400} days")
+    return seconds
 
 
 def _expiry_ms(text: str) -> int:
@@ -174,12 +180,14 @@ def run_rotate(options: argparse.Namespace) -> int:
         successor["expires_ms"] = options.expires
     keys = admin_client(options).call(routes.ROTATE_KEY({"id": options.id, "overlap_s": options.overlap}, successor))
     _print_secret(options, access_key_id, secret, encrypted=keys["new"]["encrypted"])
-    notify(f"the old key works until {keys['old']['expires']}, and the new one {_lasts(keys['new'])}")
+    notify(f"the old key {_lasts(keys['old'])}, and the new one {_lasts(keys['new'])}")
     return 0
 
 
 def _lasts(key: KeyRow) -> str:
-    return f"until {key['expires']}" if key["expires"] else "does not expire"
+    if key["expired"]:
+        return f"has EXPIRED at {key['expires']}"
+    return f"works until {key['expires']}" if key["expires"] else "does not expire"
 
 
 def _print_secret(options: argparse.Namespace, access_key_id: str, secret: str, *, encrypted: bool) -> None:

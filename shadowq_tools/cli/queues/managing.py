@@ -23,7 +23,7 @@ def add_commands(commands: Any) -> None:
     text = "list, create, show, change, purge or delete queues"
     actions = commands.add_parser("queues", help=text, description=text).add_subparsers(metavar="ACTION", required=True)
     create, _ = add_shared_actions(actions, "queue", run_create, run_change)
-    create.add_argument("--dead-letter-queue", default="", metavar="NAME", help="it is created if it does not exist")
+    add_dead_letter_queue(create, "it is created if it does not exist")
     text = f"receives before a message becomes a dead letter (default: {NewQueue().receives_max})"
     create.add_argument("--receives-max", type=positive_number, metavar="N", help=text)
     purge = add_action(actions, "queue", "purge", run_purge, "delete the messages that are in a queue now")
@@ -63,11 +63,17 @@ def add_attributes(command: argparse.ArgumentParser) -> None:
     command.add_argument("attributes", type=_pair, nargs="*", default=[], metavar="NAME=VALUE", help=text)
 
 
+def add_dead_letter_queue(command: argparse.ArgumentParser, text: str) -> None:
+    command.add_argument("--dead-letter-queue", type=_queue_name, metavar="NAME", help=text)
+
+
 def _topic_name(text: str) -> str:
     return TOPIC_PREFIX + text.removeprefix(TOPIC_PREFIX)
 
 
 def _queue_name(text: str) -> str:
+    if not text:
+        raise argparse.ArgumentTypeError("the name is empty")
     if is_topic(text):
         raise argparse.ArgumentTypeError(f"{text!r} is a topic: use shadowq topics")
     return text
@@ -108,7 +114,8 @@ def run_list(options: argparse.Namespace) -> int:
     else:
         header = ["QUEUE", "DEAD-LETTER QUEUE", "MESSAGES"]
         cells = [[row["name"], row["dead_letter_queue"] or "-", _count(row["depth"])] for row in rows]
-    text = table(header, cells, numbers_from=len(header) - 1) if rows else f"there is no such {options.kind}"
+    nothing = f"no {options.kind} matches" if options.search else f"there are no {options.kind}s"
+    text = table(header, cells, numbers_from=len(header) - 1) if rows else nothing
     print_result(options, {f"{options.kind}s": rows}, text)
     return 0
 
@@ -120,7 +127,7 @@ def _count(messages: int | None) -> str:
 def run_create(options: argparse.Namespace) -> int:
     if options.receives_max and not options.dead_letter_queue:
         raise ClusterError("--receives-max needs --dead-letter-queue")
-    new = NewQueue(once_each(options.attributes), options.dead_letter_queue, tags=once_each(options.tag))
+    new = NewQueue(once_each(options.attributes), options.dead_letter_queue or "", tags=once_each(options.tag))
     new.receives_max = options.receives_max or new.receives_max
     created = admin_client(options).call(routes.CREATE_QUEUE({"name": options.queue}, new))
     dead = created.get("created_dead_letter_queue")
@@ -158,14 +165,17 @@ def run_change(options: argparse.Namespace) -> int:
     return 0
 
 
+def _subscribed(topic: QueueDetails) -> list[str]:
+    return [one["queue"] for one in topic["subscriptions"]]
+
+
 def run_delete(options: argparse.Namespace) -> int:
     """With ``--yes`` nobody confirms a count. So it also works for a queue that is busy or unavailable."""
     client, name = admin_client(options), options.queue
     found = details(client, name)
     query: DeleteQuery = {"queue": name, "id": found["id"]}
     if is_topic(name):
-        queues = [one["queue"] for one in found["subscriptions"]]
-        plan = f"This deletes {name} and its subscriptions: {first_names(queues) or 'none'}. Queues stay."
+        plan = f"This deletes {name} and its subscriptions: {first_names(_subscribed(found)) or 'none'}. Queues stay."
     elif options.yes:
         plan = f"This deletes queue {name} with all its messages."
     else:
@@ -178,6 +188,8 @@ def run_delete(options: argparse.Namespace) -> int:
     if count := found["dead_letter_source_count"]:
         plan += f" It is the dead-letter queue of {count:,} others, such as {found['dead_letter_sources'][0]}."
     confirm(options, plan)
+    if is_topic(name) and not options.yes and (new := {*_subscribed(details(client, name))} - {*_subscribed(found)}):
+        raise ClusterError(f"{name} has new subscriptions, and is not deleted: {first_names(sorted(new))}")
     client.call(routes.DELETE_QUEUE(query))
     print_result(options, {"deleted": name}, f"{name} is deleted")
     return 0

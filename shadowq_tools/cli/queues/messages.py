@@ -263,6 +263,8 @@ def run_purge(options: argparse.Namespace) -> int:
         query["bound"] = contents["bound"]
         plan = f"This deletes the {contents['messages']:,} messages of queue {options.queue}"
         confirm(options, f"{plan}, except those in flight (now {contents['in_flight']:,}). Later ones stay.")
+    elif "bound" not in _resumed(query, options.resume):
+        raise ClusterError("--resume needs the whole text that the interrupted purge has printed")
     counts = _all_steps(client, query, options.resume)
     print_result(options, counts, _summary(query, counts))
     return 0

@@ -28,7 +28,7 @@ def add_commands(commands: Any) -> None:
     subscribe = add_action(actions, "topic", "subscribe", run_subscribe, "subscribe a queue to a topic")
     subscribe.add_argument("subscription", metavar="QUEUE")
     add_attributes(subscribe)
-    subscribe.add_argument("--dead-letter-queue", default="", metavar="NAME", help="for copies that it cannot take")
+    managing.add_dead_letter_queue(subscribe, "for copies that it cannot take")
     unsubscribe = add_action(actions, "topic", "unsubscribe", run_unsubscribe, "remove a queue's subscription")
     unsubscribe.add_argument("subscription", metavar="QUEUE")
     add_yes(unsubscribe)
@@ -62,7 +62,7 @@ def run_change(options: argparse.Namespace) -> int:
 
 def run_subscribe(options: argparse.Namespace) -> int:
     query: SubscribeQuery = {"topic": options.queue, "queue": options.subscription, "job": secrets.token_hex(16)}
-    settings = SubscriptionSettings(once_each(options.attributes), options.dead_letter_queue)
+    settings = SubscriptionSettings(once_each(options.attributes), options.dead_letter_queue or "")
     subscribed = admin_client(options).call(routes.SUBSCRIBE(query, settings))
     print_result(options, subscribed, f"{options.subscription} is subscribed to {options.queue}")
     return 0
