@@ -187,6 +187,8 @@ def run_delete(options: argparse.Namespace) -> int:
         plan = f"This deletes queue {name} with its {contents['messages']:,} messages."
     if count := found["dead_letter_source_count"]:
         plan += f" It is the dead-letter queue of {count:,} others, such as {found['dead_letter_sources'][0]}."
+    if not is_topic(name):
+        plan += " If it subscribes to a topic, its copies become dead letters until you unsubscribe it."
     confirm(options, plan)
     if is_topic(name) and not options.yes and (new := {*_subscribed(details(client, name))} - {*_subscribed(found)}):
         raise ClusterError(f"{name} has new subscriptions, and is not deleted: {first_names(sorted(new))}")
