@@ -52,10 +52,10 @@ class Site:
         self.record |= json.loads(request.body or "{}")
         return dict(self.record)
 
-    def download(self, urls: list[str], path: Path) -> None:
+    def download(self, url: str):
         if not self.etcd_is_up:
             raise BackupError("no member answers")
-        path.write_text(f"etcd at {self.now_s}")
+        yield from (b"etcd ", b"at ", b"%d" % self.now_s)
 
     def round(self, after_s: int = 15 * MINUTE_S) -> scheduled.ScheduledRun:
         self.now_s += after_s
@@ -74,7 +74,6 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
     for module in (scheduled, etcd_snapshots):
         monkeypatch.setattr(module, "time", SimpleNamespace(time=lambda: site.now_s))
     monkeypatch.setattr(etcd_snapshots, "_download", site.download)
-    monkeypatch.setattr(etcd_snapshots, "PIECE_BYTES_MAX", 5)
     return site
 
 
