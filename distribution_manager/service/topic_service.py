@@ -24,6 +24,7 @@ from distribution_manager.core.queue_config.history_attributes import (
     ARCHIVE_SINCE,
     HISTORY_TAG,
     IN_PROGRESS,
+    PENDING,
     archive_ms,
     archive_start_ms,
     replay_range_ms,
@@ -35,6 +36,7 @@ from distribution_manager.core.queue_config.topic_attributes import (
     Subscription,
     decode_subscription,
     subscriptions_of,
+    with_replay_status,
 )
 from distribution_manager.service.errors import (
     InvalidAttributeError,
@@ -194,6 +196,7 @@ class TopicService:
 
         subscription = await self._edit(topic, add, asker[0])
         await self._queues.renew_consent(topic.name, [queue, wanted.fallback])
+        await self._end_pending(topic, subscription, asker[0])
         return subscription
 
     async def change_subscription(
@@ -210,16 +213,25 @@ class TopicService:
         if given.get("replay_policy"):
             await self._check_replay(topic, given["replay_policy"])
 
-        def change(attributes: Attributes) -> None:
+        def change(attributes: Attributes) -> Subscription:
             before = subscription_in(attributes, subscription_id)
             if not before.replay_id or before.replay_id != given.get("replay_id"):  # A retry begins no second replay.
                 after = replace(before, **fields)
                 begun = replace(after, replay_status=IN_PROGRESS, replay_version=topic.version)
                 stays_live = given.get("replay_policy") and before == known and known.is_live and begun.is_live
-                _put(attributes, begun if stays_live else after)
+                return _put(attributes, begun if stays_live else after)
+            return before
 
-        await self._edit(topic, change, asker[0])
+        subscription = await self._edit(topic, change, asker[0])
         await self._queues.renew_consent(topic.name, [given.get("fallback", "")])
+        await self._end_pending(topic, subscription, asker[0])
+
+    async def _end_pending(self, topic: QueueMetadata, one: Subscription, principal: Principal) -> None:
+        """Lets live copies flow before the call returns, so that stopping the replay drops no later publish."""
+        if one.replay_status == PENDING:
+            await self._queues.edit_record(
+                topic, lambda latest: with_replay_status(latest, one, PENDING, IN_PROGRESS), principal
+            )
 
     async def unsubscribe(self, topic: QueueMetadata, subscription_id: str, principal: Principal) -> None:
         """It may be gone already. What was published before still reaches the queue."""

@@ -80,6 +80,16 @@ def test_a_replay_meets_live_publishes_without_a_gap_or_an_overlap(topics, fifo)
     assert is_empty(topics, url)
 
 
+@pytest.mark.parametrize("fifo", [False, True])
+def test_stopping_a_replay_at_once_drops_no_later_publish(topics, fifo):
+    arn, url = topics.topic(fifo=fifo, ArchivePolicy=ARCHIVE), topics.bench.queue(fifo=fifo)
+    made = topics.subscribe(arn, url, ReplayPolicy=policy(moment()), **RAW)
+    assert status(topics, made) != "Pending"
+    publish(topics, arn, "meanwhile")
+    set_policy(topics, made, "{}")
+    assert topics.bodies(url, 1) == ["meanwhile"]
+
+
 def test_a_replay_with_an_end_pauses_the_subscription_until_its_next_policy(topics):
     arn, url = topics.topic(ArchivePolicy=ARCHIVE), topics.bench.queue()
     start = moment()

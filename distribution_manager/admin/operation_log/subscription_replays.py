@@ -1,9 +1,9 @@
 """Carries out SNS's ReplayPolicy: the manager that owns a topic puts earlier publishes into a subscriber's queue.
 
-Model: a subscription whose replay is pending gets no live copies. The runner then notes the version of the topic's
-record, and lets live copies flow again. It replays the publishes whose recipients were chosen by that version or an
-older one. For a FIFO queue, the live copies wait in the topic's outbox until it has finished. A subscription that is
-live already skips the first step.
+Model: a subscription whose replay is pending gets no live copies. The call that began it, or else the runner, then
+notes the version of the topic's record, and lets live copies flow. The runner replays the publishes whose recipients
+were chosen by that version or an older one. For a FIFO queue, the live copies wait in the topic's outbox until it has
+finished. A subscription that is live already skips the first step.
 Invariant: at the seam, each publish reaches the subscriber once, live or replayed. The queue remembers how far the
 replay has got, so the topic's next owner can begin it anew.
 """
@@ -15,15 +15,13 @@ import logging
 import math
 from functools import partial
 
-from msgspec.structs import replace
-
 from distribution_manager.admin.operation_log.batches import Batches
 from distribution_manager.admin.operation_log.log_reader import IncompleteError, LogReader, horizon_ms
 from distribution_manager.admin.operation_log.replay import Copier
 from distribution_manager.admin.operation_log.selection import arrivals
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.queue_config import history_attributes as policies
-from distribution_manager.core.queue_config.topic_attributes import Subscription, subscriptions_of
+from distribution_manager.core.queue_config.topic_attributes import Subscription, subscriptions_of, with_replay_status
 from distribution_manager.service.publishing import is_shut_out
 from distribution_manager.service.queue_service import QueueService
 from shadowq.net.peer_http import Asks
@@ -104,12 +102,9 @@ class _Replay:
         """The log has the record before it changes, and afterwards: see ``edit_record``."""
 
         def edit(topic: QueueMetadata) -> QueueMetadata:
-            self._topic, self._subscription = topic, self._own(topic)
-            if (one := self._subscription).replay_status != before:
-                return topic
-            version = topic.version if before == policies.PENDING else one.replay_version
-            self._subscription = replace(one, replay_status=after, replay_version=version)
-            return replace(topic, attributes=topic.attributes | self._subscription.as_attribute())
+            edited = with_replay_status(topic, self._subscription, before, after)
+            self._topic, self._subscription = topic, self._own(edited)
+            return edited
 
         if before == policies.PENDING:
             await self._queues.edit_record(self._topic, lambda topic: topic)

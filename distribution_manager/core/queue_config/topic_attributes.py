@@ -12,6 +12,7 @@ from collections.abc import Mapping
 import msgspec
 
 from distribution_manager.core.etcd.records import QueueMetadata
+from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.queue_config.history_attributes import IN_PROGRESS, PENDING, replay_range_ms
 from shadowq.protocol.limits import KIB
 
@@ -94,3 +95,13 @@ def subscriptions_of(attributes: Mapping[str, str]) -> list[Subscription]:
 
 def size_bytes_max(attributes: Mapping[str, str]) -> int:
     return int(attributes.get(SIZE, SIZE_BYTES_DEFAULT))
+
+
+def with_replay_status(topic: QueueMetadata, known: Subscription, before: str, after: str) -> QueueMetadata:
+    """Return the topic with this replay's next status. It is unchanged unless the replay has the status ``before``."""
+    for one in subscriptions_of(topic.attributes):
+        if (one.id, one.replay_id, one.replay_status) == (known.id, known.replay_id, before):
+            version = topic.version if before == PENDING else one.replay_version
+            changed = msgspec.structs.replace(one, replay_status=after, replay_version=version)
+            return msgspec.structs.replace(topic, attributes=topic.attributes | changed.as_attribute())
+    return topic
