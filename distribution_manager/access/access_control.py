@@ -207,6 +207,15 @@ class AccessControl:
             if reason not in known:
                 raise PolicyError(reason)
 
+    def ineffective_deny(self, queue: QueueMetadata) -> str:
+        """Return a sentence about the first Deny in the stored policy that has no effect, or ""."""
+        service, policies = (SNS, self._topic_policies) if is_topic(queue.name) else (SQS, self._policies)
+        if text := queue.attributes.get("Policy"):
+            with suppress(PolicyError):  # Such a policy denies everything.
+                policies.read(text)
+                return next(ineffective_denies(text, self._arn(queue.name), service), "")
+        return ""
+
     def _decision(
         self, principal: Principal, action: str, queue: QueueMetadata, conditions: Mapping[str, str]
     ) -> Decision:

@@ -94,6 +94,7 @@ class Checkup(ProcessCheckup):
     ``foreign_etcd``, ``foreign_managers``: its endpoints that belong to another etcd cluster, and the managers that use
     one. ``unregistered_managers``: those that nodes hear, and that its etcd lacks.
     ``etcd_versions``: by endpoint, of those that tell it. ``backups``: null if etcd does not answer.
+    ``ineffective_denies``: by queue or topic, the first Deny in its policy that has no effect.
     """
 
     manager: str
@@ -108,6 +109,7 @@ class Checkup(ProcessCheckup):
     not_serving: NotRequired[str]
     refused: list[RefusedClient]
     full_queues: NotRequired[dict[str, int]]
+    ineffective_denies: NotRequired[dict[str, str]]
     usage_problem: NotRequired[str]
     relays: NotRequired[list[RelayCheckup]]
     managers: list[ManagerCheckup]

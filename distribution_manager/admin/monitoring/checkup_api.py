@@ -45,7 +45,7 @@ from shadowq.admin.checkup import (
     relay_checkup,
 )
 from shadowq.protocol.errors import RejectedError
-from shadowq.runtime.slices import in_slices
+from shadowq.runtime.slices import in_slices, one_by_one
 from shadowq.version import VERSION
 
 NODE_SECONDS_MAX: Final = 3.0
@@ -59,6 +59,7 @@ BREAKS_WITHIN_S: Final = 600
 REFUSALS_WITHIN_S: Final = 60
 REFUSED_CLIENTS_MAX: Final = 100
 FULL_QUEUES_MAX: Final = 100
+INEFFECTIVE_DENIES_MAX: Final = 100
 GAUGES: Final[dict[str, Literal["files_refused", "open_files", "open_files_max", "connections", "connections_max"]]] = {
     "shadowq_files_refused": "files_refused",
     "process_open_fds": "open_files",
@@ -108,6 +109,7 @@ class CheckupApi(Handlers):
         etcd, etcd_full, backups, nodes = await asyncio.gather(
             self._etcd.connections.members(), self._etcd_is_full(), self._backups.read_state(ETCD_SECONDS_MAX), asked
         )
+        denies = await self._ineffective_denies()
         self._driver.enter()
         now = core.env.now
         own_ms = now.clock_ms - now.monotonic_ms
@@ -136,6 +138,7 @@ class CheckupApi(Handlers):
             "not_serving": core.recoveries.outdated_etcd or core.reach.cut_off,
             "refused": await self._refused(),
             "full_queues": self._full_queues(),
+            "ineffective_denies": denies,
             "usage_problem": self._usage.problem,
             "relays": [relay_checkup(one, time.time() - at_s) for at_s, one in self._queues.relay_reports.latest()],
             "managers": managers,
@@ -161,6 +164,15 @@ class CheckupApi(Handlers):
         counts = Counter((record.client, record.counted_code) for record in refused if record.unix_s >= since_s)
         most = counts.most_common(REFUSED_CLIENTS_MAX)
         return [{"client": client, "code": code, "requests": count} for (client, code), count in most]
+
+    async def _ineffective_denies(self) -> dict[str, str]:
+        found: dict[str, str] = {}
+        async for queue in one_by_one(
+            [one for one in self._core.directory.queues.values() if "Policy" in one.attributes]
+        ):
+            if len(found) < INEFFECTIVE_DENIES_MAX and (reason := self._queues.access.ineffective_deny(queue)):
+                found[queue.name] = reason
+        return found
 
     def _full_queues(self) -> dict[str, int]:
         """How many sends were refused lately, by queue, because it had reached its size."""

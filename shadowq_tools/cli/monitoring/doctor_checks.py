@@ -463,6 +463,12 @@ def _full_queues(look: Look) -> Iterator[Finding]:
         yield Finding("queue-full", name, problem, remedy)
 
 
+def _ineffective_denies(look: Look) -> Iterator[Finding]:
+    found = {name: why for one in look.checkups.values() for name, why in one.get("ineffective_denies", {}).items()}
+    for name, why in sorted(found.items()):
+        yield Finding("ineffective-deny", name, "its Policy claims a protection that it does not give", why)
+
+
 def _queues(names: list[str]) -> str:
     """A queue may be among the ``names`` once for each shard."""
     names = list(dict.fromkeys(names))
@@ -486,5 +492,5 @@ CHECKS: Final[tuple[Callable[[Look], Iterator[Finding]], ...]] = (
     ),
     *(_overloads, _room, _full_queues, _connections, _refused_clients, _dead_letter_queues, _consumers),
     *(flow_diagnosis.queue_troubles, relay_findings),
-    *(_shared_databases, _certificates, _clocks, _unsaved_usage, backup_findings, _releases),
+    *(_shared_databases, _certificates, _clocks, _unsaved_usage, _ineffective_denies, backup_findings, _releases),
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import nullcontext
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -157,3 +158,11 @@ def test_a_denial_for_plain_http_names_tls() -> None:
     tls_only = queue(DENY | when("Bool", "SecureTransport", "false"))
     with pytest.raises(AccessDeniedError, match=r"without TLS\. .*--tls-cert"):
         ANONYMOUS.check(Principal(ACCOUNT), "SendMessage", "orders", tls_only, {"aws:securetransport": "false"})
+
+
+def test_a_stored_deny_without_effect_is_found():
+    def found(policy):
+        return CONTROL.ineffective_deny(SimpleNamespace(name="orders", attributes={"Policy": policy}))
+
+    assert "sqs:SendMessageBatch" in found(text(ALLOW, DENY | {"Action": "sqs:SendMessageBatch"}))
+    assert found(text(DENY)) == found("unreadable") == found("") == ""

@@ -372,3 +372,9 @@ def test_a_paused_queue_is_a_finding_that_blames_neither_limits_nor_consumers(lo
     assert [finding.kind for finding in findings] == ["queue-full", "starving", "paused"]
     assert all("unpause" in finding.remedy and "consumers" not in finding.remedy for finding in findings)
     assert not list(own_limits(queue))
+
+
+def test_a_stored_deny_without_effect_is_named_once(look: Look) -> None:
+    for manager in ("m-a", "m-b"):
+        look.checkups[manager]["ineffective_denies"] = {"orders": "A Deny for sqs:ListQueues has no effect"}
+    assert found(look) == [("ineffective-deny", "orders")]
