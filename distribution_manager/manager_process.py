@@ -294,13 +294,20 @@ class Manager:
 
     def _unix_ms(self) -> int:
         """Return the Unix time as most nodes know it, so that a manager with a wrong clock counts in the right hour."""
-        now, env = self.driver.now(), self._core.env
-        return now.monotonic_ms + env.clock.unix_offset_ms() if env.links.nodes else now.clock_ms
+        now, offset_ms = self.driver.now(), self._core.env.clock.confirmed_offset_ms()
+        return now.clock_ms if offset_ms is None else now.monotonic_ms + offset_ms
 
     def _start_usage(self) -> None:
         etcd, core, unix_ms = self.coordination, self._core, self._unix_ms
         ledger = Ledger(etcd.beside("usage"))
-        self.usage = Recorder(ledger, self.process_id, unix_ms, etcd.database_bytes, self.config.usage_etcd_bytes_max)
+        self.usage = Recorder(
+            ledger,
+            self.process_id,
+            unix_ms,
+            etcd.database_bytes,
+            self.config.usage_etcd_bytes_max,
+            is_time_confirmed=lambda: core.env.clock.confirmed_offset_ms() is not None,
+        )
         self.usage.last_use = self._last_use = LastUse(etcd.beside("usage"), core.directory.access_keys)
         text = "1: usage cannot be saved, and waits in this manager's memory"
         self.metrics.add_gauge("shadowq_usage_unsaved", text, lambda: bool(self.usage.problem))

@@ -21,6 +21,8 @@ DRIFT_PER_MS = 1 / 500
 """Two clocks drift apart by no more than this, so a range grows by 2 ms on either side in a second."""
 UNIX_TIME_KEPT_MS = 1_000
 """How often the clocks of all nodes are compared."""
+CONFIRMING_MS_MAX = 3_600_000
+"""A node whose clock differs by more does not confirm a time."""
 
 
 class Clock:
@@ -33,6 +35,7 @@ class Clock:
         self._unix_known_until_ms = 0
         self._nodes_offset_ms: int | None = None
         """The last offset to Unix time on which at least CLOCKS_MIN nodes agreed."""
+        self._confirmed_offset_ms: int | None = None
         self._measured: dict[str, tuple[int, int, int]] = {}
         """By node: the range of its clock's offset, and when it was measured. These are kept when a link breaks."""
 
@@ -77,6 +80,13 @@ class Clock:
                 before_ms = self._nodes_offset_ms
                 self._unix_offset_ms = agreed_offset([*clocks, (own_ms, own_ms), (before_ms, before_ms)], before_ms)
         return self._unix_offset_ms
+
+    def confirmed_offset_ms(self) -> int | None:
+        """Return the last ``unix_offset_ms`` that a node's clock has borne out, or None."""
+        for least, greatest in self.node_clocks().values():
+            if least - CONFIRMING_MS_MAX <= (offset_ms := self.unix_offset_ms()) <= greatest + CONFIRMING_MS_MAX:
+                self._confirmed_offset_ms = offset_ms
+        return self._confirmed_offset_ms
 
     def unix_ms(self) -> int:
         """Return Unix time as most clocks know it."""

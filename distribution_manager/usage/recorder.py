@@ -40,6 +40,7 @@ log = logging.getLogger(__name__)
 class Recorder:
     """``unix_ms``: the cluster's time. ``etcd_bytes``: asks for the size of etcd's database.
 
+    ``is_time_confirmed``: whether a node has told the time. Until then nothing is saved: it could replace another hour.
     ``problem``: why the last save failed; "" if it did not.
     """
 
@@ -49,6 +50,7 @@ class Recorder:
     etcd_bytes: Callable[[], Awaitable[int]]
     etcd_bytes_max: int
     last_use: LastUse | None = None
+    is_time_confirmed: Callable[[], bool] = lambda: True
 
     def __post_init__(self) -> None:
         self.meter = Meter()
@@ -56,18 +58,22 @@ class Recorder:
         self.hour = self.unix_ms() // HOUR_MS
         self._open: dict[int, Table] = {self.hour: self.meter.table}
         self._batches: dict[int, Batch] = {}
+        self._is_guessing = not self.is_time_confirmed()
         self._numbers = itertools.count(1)
 
     async def follow_clock(self) -> None:
         """Runs until cancelled. So no request has to read the clock."""
         while True:
-            now_ms = self.unix_ms()
-            hour = now_ms // HOUR_MS
-            if abs(hour - self.hour) > 1 and hour not in self._open:
-                # the clock was corrected; in the ledger's ring, a wrong hour would replace a real one
-                self._open[hour] = self._open.pop(self.hour)
-            self.count_in(hour)
-            await asyncio.sleep(min(CLOCK_LOOK_MS, HOUR_MS - now_ms % HOUR_MS) / 1000)
+            self._look_at_clock()
+            await asyncio.sleep(min(CLOCK_LOOK_MS, HOUR_MS - self.unix_ms() % HOUR_MS) / 1000)
+
+    def _look_at_clock(self) -> None:
+        self._is_guessing, was_guessing = not self.is_time_confirmed(), self._is_guessing
+        hour = self.unix_ms() // HOUR_MS
+        if (was_guessing or abs(hour - self.hour) > 1) and hour not in self._open:
+            # the clock may have been wrong; in the ledger's ring, a wrong hour would replace a real one
+            self._open[hour] = self._open.pop(self.hour)
+        self.count_in(hour)
 
     def count_in(self, hour: int) -> None:
         self.hour = hour
@@ -96,6 +102,8 @@ class Recorder:
     async def save(self) -> None:
         """One call at a time. An hour that cannot be saved does not hold up the others."""
         problem = ""
+        if self._is_guessing:
+            self._look_at_clock()
         for hour in self._unsaved_hours():
             try:
                 await self._save_hour(hour)
@@ -119,6 +127,8 @@ class Recorder:
             )
 
     async def _save_hour(self, hour: int) -> None:
+        if self._is_guessing:
+            raise RejectedError("no node has confirmed the time yet")
         if self.etcd_bytes_max:
             await self._check_room()
         if hour in self._batches:

@@ -11,10 +11,12 @@ import pytest
 from distribution_manager.access.principals import Principal
 from distribution_manager.coordination.interface import CoordinationUnavailable
 from distribution_manager.coordination.memory_etcd import MemoryCluster
+from distribution_manager.core.clock import Clock
 from distribution_manager.core.etcd.transactions import KeyValue, Outcome, Put, Transaction
 from distribution_manager.usage.counts import OTHER, ROWS_MAX, Counts, summed
 from distribution_manager.usage.ledger import HOUR_BYTES_MAX, HOUR_MS, HOURS_KEPT, Hour, Ledger, decode_hour, hour_key
 from distribution_manager.usage.recorder import UNSAVED_HOURS_MAX, Recorder
+from shadowq.now import Now
 from shadowq.protocol.errors import OutcomeUnknownError
 from shadowq_tools.cli.monitoring.usage import selected_rows
 from tests.waiting import until
@@ -195,3 +197,34 @@ async def test_a_wrong_clock_at_the_start_replaces_no_stored_hour() -> None:
     following.cancel()
     await wrong.save()
     assert (etcd.operations(), etcd.operations(NOW + 24)) == (1_000, 1)
+
+
+async def test_a_wrong_clock_without_nodes_replaces_no_stored_hour() -> None:
+    etcd, linked = Etcd(), []
+    clock = Clock(lambda: linked)
+    clock.now = Now(monotonic_ms=0, clock_ms=(NOW + HOURS_KEPT) * HOUR_MS)
+    confirmed = clock.confirmed_offset_ms
+    right = etcd.recorder()
+    wrong = Recorder(
+        Ledger(etcd),
+        2,
+        lambda: confirmed() or clock.now.clock_ms,
+        etcd.database_bytes,
+        0,
+        None,
+        lambda: bool(confirmed()),
+    )
+    count(right, operations=1_000)
+    await right.save()
+    count(wrong)
+    for node in "ab":  # One node cannot outvote the manager.
+        await wrong.save()
+        assert (etcd.operations(), "time" in wrong.problem) == (1_000, True)
+        linked.append(node)
+        clock.now = Now(monotonic_ms=clock.now.monotonic_ms + 1_000, clock_ms=clock.now.clock_ms + 1_000)
+        clock.hear(node, NOW * HOUR_MS + HOUR_MS // 2 + clock.now.monotonic_ms, clock.now.monotonic_ms)
+    await wrong.save()
+    linked.clear()
+    count(wrong)
+    await wrong.save()
+    assert (etcd.operations(), wrong.problem) == (1_002, "")
