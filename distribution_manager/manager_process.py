@@ -169,7 +169,7 @@ class Manager:
         self._core.etcd_split.has_foreign_endpoint = lambda: bool(self.coordination.foreign_endpoints)
         self.peers = PeerHttp(resolver, secret, link_settings.client_tls)
         heard_peers = HeardPeers(self._core, resolver, secret, link_settings.client_tls)
-        self.nodes = Nodes(self.driver, self.records, self.peers, config.cluster)
+        self.nodes = Nodes(self.driver, self.records, self.peers, config.cluster, list(map(str, config.nodes)))
         access = AccessControl(config.arn_region, config.account_id, enforced=config.require_auth)
         self.queues = QueueService(self.driver, self.records, access)
         self.queues.consumers.window_s = config.consumer_window_s

@@ -298,6 +298,7 @@ class NodeServer:
             encrypts=self._encrypted is not None,
             standing=self.core.store.identity.standing,
             has_logs=self.core.has_logs,
+            shards_version=self.core.census.version,
         )
 
     def _announcement(self) -> Announcement:

@@ -24,6 +24,8 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
     standing: Standing = FIRST_STANDING
     has_logs: bool = False
     encrypts: bool | None = None
+    shards_version: int = 0
+    """The highest at which one of its shards works. Release 0.5 does not say."""
 
 
 class Announcement(msgspec.Struct, frozen=True, kw_only=True):

@@ -12,6 +12,8 @@ import asyncio
 import contextlib
 import http
 import logging
+from collections.abc import Sequence
+from itertools import chain
 from typing import Final
 
 import msgspec
@@ -73,7 +75,15 @@ class RefusedError(ShadowQError):
 class Nodes:
     """``POST /admin/join``: a node announces itself. ``POST /admin/forget?node=NAME`` removes one."""
 
-    def __init__(self, driver: ManagerDriver, coordination: Coordination, peers: PeerHttp, cluster: str) -> None:
+    def __init__(
+        self,
+        driver: ManagerDriver,
+        coordination: Coordination,
+        peers: PeerHttp,
+        cluster: str,
+        configured: Sequence[str] = (),
+    ) -> None:
+        self._configured = configured
         self._driver = driver
         self._core = driver.core
         self._directory = self._core.directory
@@ -94,17 +104,30 @@ class Nodes:
         await self.forget(call.query["node"])
         return {}
 
-    async def begin_cluster(self) -> None:
+    async def begin_cluster(self, *addresses: str) -> None:
         """A cluster without nodes and managers is new, and works at the newest version (core/upgrade.py).
 
+        If a configured node, or one at ``addresses``, has logs, only etcd is new: then the version is that of the logs.
         This must precede each record of a node or a manager. Or the cluster would look like one of release 0.1.
         """
         etcd = self._coordination
         if self._core.upgrade.version < OLDEST_PEER and await etcd.get(CLUSTER_VERSION_KEY) is None:
             listings = [await etcd.list_prefix(prefix) for prefix in (node_key(""), manager_key(""))]
             if not any(listing.items for listing in listings):
-                version = Put(CLUSTER_VERSION_KEY, encode_record(ClusterVersion(version=NEWEST)))
+                stores = await asyncio.gather(*map(self._stores_at, {*self._configured, *addresses}))
+                used = [one for one in chain(*stores) if one.cluster == self._cluster and one.has_logs]
+                number = max((max(OLDEST_PEER, one.shards_version) for one in used), default=NEWEST)
+                version = Put(CLUSTER_VERSION_KEY, encode_record(ClusterVersion(version=min(number, NEWEST))))
                 await etcd.transact(Transaction([Compare(CLUSTER_VERSION_KEY, ABSENT)], [version]))
+
+    async def _stores_at(self, address: str) -> list[Identity]:
+        """Those of the nodes that answer."""
+        try:
+            targets, _ = await self._peers.resolver.targets(address)
+        except OSError, ProtocolError:
+            return []
+        answers = await asyncio.gather(*map(self._identity_at, targets), return_exceptions=True)
+        return [one for one in answers if isinstance(one, Identity)]
 
     async def join(self, announcement: Announcement) -> bool:
         """Returns whether the node's record has changed. Raises RefusedError, OutcomeUnknownError, RejectedError."""
@@ -273,7 +296,7 @@ class Nodes:
 
     async def _write(self, record: NodeRecord, found: KeyValue | None) -> bool:
         """False if the record in etcd is not the one that was ``found`` any more."""
-        await self.begin_cluster()
+        await self.begin_cluster(record.address)
         key = node_key(record.node)
         compare = Compare(key, ABSENT if found is None else found.mod_revision)
         outcome = await transact_guarded(
@@ -300,7 +323,8 @@ class Nodes:
     async def _check_place(self, wanted: Identity, address: str, known: NodeRecord | None) -> None:
         """Checks that the node is at its address, and that no other process has its name. Raises RefusedError."""
         there = await self._identity_at(address)
-        if msgspec.structs.replace(there, standing=wanted.standing, has_logs=wanted.has_logs) != wanted:
+        changing = {name: getattr(wanted, name) for name in ("standing", "has_logs", "shards_version")}
+        if msgspec.structs.replace(there, **changing) != wanted:
             raise RefusedError(
                 f"at {address} is node {there.node} of region {there.region}: give an --advertise address"
             )

@@ -16,6 +16,7 @@ from distribution_manager.admin.cluster.node_registry import Nodes, RefusedError
 from distribution_manager.coordination.memory_etcd import MemoryCoordination
 from distribution_manager.core.etcd.records import (
     CLUSTER_VERSION_KEY,
+    ClusterVersion,
     Drain,
     NodeRecord,
     ReplicaId,
@@ -37,7 +38,7 @@ from shadowq.net.name_resolution import Resolver
 from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.joining import IDENTITY_PATH, Announcement, Identity
 from shadowq.protocol.node_messages import Welcome
-from shadowq.protocol.versions import OLDEST_DATA
+from shadowq.protocol.versions import NEWEST, OLDEST_DATA, OLDEST_PEER
 from tests.dns_server import DnsServer
 from tests.waiting import until
 
@@ -363,3 +364,17 @@ async def test_a_node_that_comes_before_any_manager_does_not_make_a_new_cluster_
     await bench.nodes.join(Announcement(identity=NODE, address=place.address))
     await bench.nodes.begin_cluster()
     assert (await bench.etcd.get(CLUSTER_VERSION_KEY) is not None) == new
+
+
+@pytest.mark.parametrize("joins", [False, True])
+@pytest.mark.parametrize(
+    ("has_logs", "shards_version", "version"),
+    [(False, 0, NEWEST), (True, 0, OLDEST_PEER), (True, OLDEST_PEER, OLDEST_PEER), (True, NEWEST, NEWEST)],
+)
+async def test_an_empty_etcd_finishes_no_upgrade(bench, place, joins, has_logs, shards_version, version) -> None:
+    place.identity = msgspec.structs.replace(NODE, has_logs=has_logs, shards_version=shards_version)
+    if joins:
+        await bench.nodes.join(Announcement(identity=place.identity, address=place.address))
+    else:
+        await Nodes(bench.driver, bench.etcd, bench.nodes._peers, "c", [place.address]).begin_cluster()
+    assert (await bench.etcd.get(CLUSTER_VERSION_KEY)).value == encode_record(ClusterVersion(version=version))
