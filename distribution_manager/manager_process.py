@@ -172,6 +172,7 @@ class Manager:
         self.nodes = Nodes(self.driver, self.records, self.peers, config.cluster, list(map(str, config.nodes)))
         access = AccessControl(config.arn_region, config.account_id, enforced=config.require_auth)
         self.queues = QueueService(self.driver, self.records, access)
+        self.queues.plain_records = self.records.plain
         self.queues.consumers.window_s = config.consumer_window_s
         self._core.env.observers.on_dead_letters = self.queues.consumers.count_dead_letters
         self.metrics = Metrics(self.driver)

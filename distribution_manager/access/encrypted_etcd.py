@@ -46,6 +46,8 @@ class EncryptedEtcd:
         self.env: Environment
         self.has_keys = asyncio.Event()
         self.refusal: ConfigError | None = None
+        self.plain: set[str] = set()
+        """The keys whose schedules are stored unencrypted, as far as the watch has told."""
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.stored, name)
@@ -107,7 +109,17 @@ class EncryptedEtcd:
                     self._check(item)
                     if self.refusal:
                         return
+                self._note_plain(item)
                 yield self._opened_all(item) if isinstance(item, Snapshot) else [self.opened(one) for one in item]
+
+    def _note_plain(self, news: Snapshot | list[Change]) -> None:
+        if isinstance(news, Snapshot):
+            self.plain.clear()
+        for item in news.items if isinstance(news, Snapshot) else news:
+            if _has_schedule(item.key, item.value or b""):
+                self.plain.add(item.key)
+            else:
+                self.plain.discard(item.key)
 
     async def check_keys(self) -> None:
         """Raises ConfigError if a record cannot be decrypted; CoordinationUnavailable."""

@@ -6,11 +6,11 @@ Invariant: a setting that is accepted takes effect, and what is reported is true
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 
 from distribution_manager.access.key_cache import ACCOUNT
 from distribution_manager.access.policy_conditions import PolicyError
-from distribution_manager.core.etcd.records import QueueMetadata
+from distribution_manager.core.etcd.records import QueueMetadata, meta_key
 from distribution_manager.core.queue_config.history_attributes import ARCHIVE, HISTORY
 from distribution_manager.core.queue_config.queue_attributes import (
     ALLOWED_REGIONS,
@@ -33,6 +33,9 @@ _ACCOUNT_IN_ARN = re.compile(r":sqs:[^:]*:([0-9]{12}):")
 
 
 class HonouredSettings(QueueFinder):
+    plain_records: Container[str] = ()
+    """The keys in etcd that have unencrypted schedules."""
+
     def why_unencrypted(self, attributes: Mapping[str, str | None]) -> str:
         """Returns why the messages of a queue with these attributes are stored in plaintext, or "".
 
@@ -59,7 +62,7 @@ class HonouredSettings(QueueFinder):
         """Return the ``effective`` attributes, but without claiming any encryption that is not done."""
         found = effective(queue)
         is_kept = self.driver.core.topology.keeps_encrypted(queue) and not self._why_plain_schedules(queue.attributes)
-        if self.why_unencrypted(queue.attributes) and not is_kept:
+        if (self.why_unencrypted(queue.attributes) and not is_kept) or meta_key(queue.queue_id) in self.plain_records:
             found = {name: found[name] for name in found if name != "KmsMasterKeyId"} | {
                 "SqsManagedSseEnabled": "false"
             }

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import json
 from collections.abc import AsyncIterator
+from contextlib import aclosing
 
 import pytest
 from msgspec.structs import replace
 
+from distribution_manager.access.encrypted_etcd import EncryptedEtcd
 from distribution_manager.access.principals import INTERNAL
+from distribution_manager.access.secret_encryption import SecretCipher
 from distribution_manager.core.etcd.records import ManagerRecord
+from distribution_manager.core.etcd.transactions import Put, Transaction
 from distribution_manager.service.errors import InvalidAttributeError
 from distribution_manager.service.tags import reported_tags
 from shadowq.protocol.versions import NEWEST
@@ -138,3 +142,19 @@ async def test_a_rate_with_a_period_waits_for_the_upgrade(manager: MemoryManager
         await manager.queues.change_queue(queue, INTERNAL, attributes, tags)
     with pytest.raises(InvalidAttributeError, match="upgrade --finish"):
         await manager.queues.create_queue("new", attributes, tags)
+
+
+async def test_a_schedule_from_before_the_key_is_not_reported_as_encrypted(manager: MemoryManager) -> None:
+    queues, managers = manager.queues, manager.core.directory.managers
+    queue = await queues.create_queue("s", {"Schedule.s": '{"cron": "@yearly", "body": "secret"}'}, {})
+    etcd = EncryptedEtcd(manager.coordination, cipher := SecretCipher(["key-" * 8]))
+    managers.update({name: replace(one, keys=tuple(cipher.ids)) for name, one in managers.items()})
+    etcd.env, queues.plain_records = manager.core.env, etcd.plain
+    async with aclosing(etcd.watch()) as news:
+        await anext(news)
+        assert queues.reported_attributes(queue)["SqsManagedSseEnabled"] == "false"
+        stored = await etcd.get(f"meta/{queue.queue_id}")
+        await etcd.transact(Transaction([], [Put(stored.key, stored.value)]))
+        while etcd.plain:
+            await anext(news)
+    assert queues.reported_attributes(queue)["SqsManagedSseEnabled"] == "true"
