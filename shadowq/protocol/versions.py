@@ -42,7 +42,7 @@ Otherwise its retention period is renewed."""
 LONG_LEASES = 6
 """ChangeVisibility keeps a task with a status for any time, in steps of up to 12 hours."""
 RATE_PERIODS = 6
-"""A rate limit can have another period than a second (Limits.period_ms)."""
+"""A rate limit can have another period than a second (Limits.period_ms). A purge keeps the groups' rates."""
 NAMED_DUPLICATES = 6
 """The name of a deduplicated send refers to the task that it duplicates (tasks/names.py)."""
 KEPT_COPIES = 6

@@ -398,7 +398,7 @@ class Machine:
                 if state.sealed or not sending.recur(state, command, session, counter):
                     self.extra_outcomes.append((command, _REPEATED))
             case Purge():
-                retries.once(state, command.call, lambda: retention_and_purge.purge(state))
+                retries.once(state, command.call, lambda: retention_and_purge.purge_but_keep_rates(state))
             case Configure():
                 asked_ms = state.settings.history_ms
                 settings_and_upgrade.configure(state, command)

@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
+from itertools import islice
+
 from shadow_nodes.core.machine import log_versions
 from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.tasks import enqueue
+from shadow_nodes.core.machine.tasks import enqueue, priority_order
+from shadow_nodes.core.machine.tasks.fairness_and_rate_limits import ConsumerLoad
+from shadow_nodes.core.machine.tasks.task_index import Group
+from shadowq.protocol import versions
 from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX
+
+PURGE_KEPT_RATES_MAX = 10_000
+"""A purge is one step, so it keeps the rates of only this many groups."""
 
 
 def tick(state: State) -> None:
@@ -50,6 +58,17 @@ def guard_expired(state: State) -> bool:
     if (oldest_ms := state.table.oldest_ms()) is not None and oldest_ms <= state.horizon_ms:
         state.enter_task_mode()
     return state.task_mode
+
+
+def purge_but_keep_rates(state: State) -> None:
+    """Since version 6, a group's recent receives still count against its limit after a purge."""
+    kept = []
+    if state.task_mode and state.version >= versions.RATE_PERIODS:
+        for (_, group_id), _ in islice(state.index.group_timers.items(), PURGE_KEPT_RATES_MAX):
+            kept.append(Group(group_id, ConsumerLoad(recent=state.index.groups[group_id].load.recent)))
+    purge(state)
+    for group in kept:
+        priority_order.arrange(state, group)
 
 
 def purge(state: State) -> None:
