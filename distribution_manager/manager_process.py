@@ -172,16 +172,19 @@ class Manager:
         self.nodes = Nodes(self.driver, self.records, self.peers, config.cluster, list(map(str, config.nodes)))
         access = AccessControl(config.arn_region, config.account_id, enforced=config.require_auth)
         self.queues = QueueService(self.driver, self.records, access)
-        self.queues.plain_records = self.records.plain
         self.queues.consumers.window_s = config.consumer_window_s
+        self.queues.plain_records = self.records.plain
         self._core.env.observers.on_dead_letters = self.queues.consumers.count_dead_letters
         self.metrics = Metrics(self.driver)
         text = "Copies and completion events that their queue did not get: the log says why"
         self.metrics.add_counter(
             "shadowq_undeliverable_copies", text, lambda: self._core.env.observers.undeliverable_copies
         )
-        stale_names = lambda: resolver.stale + self.coordination.resolver.stale  # noqa: E731 - as short as it can be
-        self.metrics.add_gauge("shadowq_dns_stale", "DNS records in use past their TTL", stale_names)
+        self.metrics.add_gauge(
+            "shadowq_dns_stale",
+            "DNS records in use past their TTL",
+            lambda: resolver.stale + self.coordination.resolver.stale,
+        )
         self.metrics.add_gauge("shadowq_etcd_up", "1: etcd is reachable", lambda: self.coordination.healthy)
         self.metrics.add_gauge("shadowq_etcd_split", "1: a second etcd cluster is detected", self._sees_two_etcds)
         self.metrics.registry.register(self.certificates)

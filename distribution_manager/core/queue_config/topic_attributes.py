@@ -12,7 +12,6 @@ from collections.abc import Mapping
 import msgspec
 
 from distribution_manager.core.etcd.records import QueueMetadata
-from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.queue_config.history_attributes import IN_PROGRESS, PENDING, replay_range_ms
 from shadowq.protocol.limits import KIB
 

@@ -371,7 +371,7 @@ async def test_a_node_that_comes_before_any_manager_does_not_make_a_new_cluster_
     ("has_logs", "shards_version", "version"),
     [(False, 0, NEWEST), (True, 0, OLDEST_PEER), (True, OLDEST_PEER, OLDEST_PEER), (True, NEWEST, NEWEST)],
 )
-async def test_an_empty_etcd_finishes_no_upgrade(bench, place, joins, has_logs, shards_version, version) -> None:
+async def test_an_empty_etcd_finishes_no_upgrade(bench, place, *, joins, has_logs, shards_version, version) -> None:
     place.identity = msgspec.structs.replace(NODE, has_logs=has_logs, shards_version=shards_version)
     if joins:
         await bench.nodes.join(Announcement(identity=place.identity, address=place.address))
