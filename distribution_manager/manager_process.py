@@ -230,6 +230,7 @@ class Manager:
         while not self._core.directory.synchronized or self._core.upgrade.refusal:
             was_too_old = self._core.directory.synchronized
             await asyncio.sleep(VERSION_POLL_SECONDS)
+        await self.nodes.wait_for_first_join()
         return was_too_old
 
     async def _begin_work(self, upgrade: UpgradeApi) -> None:

@@ -59,6 +59,8 @@ REGISTRATION_SECONDS = 1.0
 """How often it tries again to write the record of such a node."""
 VERSION_POLL_SECONDS: Final = 0.05
 IDENTITY_SECONDS_MAX: Final = 2.0
+FIRST_JOIN_SECONDS_MAX = 35.0
+"""A running node announces itself at least every 30 seconds."""
 QUEUES_NAMED_MAX: Final = 3
 _ERRORS: Final[Errors] = {
     UnreadableValueError: None,
@@ -103,6 +105,14 @@ class Nodes:
     async def _forget(self, call: Call[NodeQuery]) -> Empty:
         await self.forget(call.query["node"])
         return {}
+
+    async def wait_for_first_join(self) -> None:
+        """On an empty etcd, a manager without configured nodes lets one that joins tell whether the cluster is new."""
+        if not self._configured and self._core.upgrade.version < OLDEST_PEER:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(FIRST_JOIN_SECONDS_MAX):
+                    while not self._knows_version():  # noqa: ASYNC110 - the directory has no events
+                        await asyncio.sleep(VERSION_POLL_SECONDS)
 
     async def begin_cluster(self, *addresses: str) -> None:
         """A cluster without nodes and managers is new, and works at the newest version (core/upgrade.py).

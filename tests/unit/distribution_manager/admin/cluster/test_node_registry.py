@@ -378,3 +378,12 @@ async def test_an_empty_etcd_finishes_no_upgrade(bench, place, *, joins, has_log
     else:
         await Nodes(bench.driver, bench.etcd, bench.nodes._peers, "c", [place.address]).begin_cluster()
     assert (await bench.etcd.get(CLUSTER_VERSION_KEY)).value == encode_record(ClusterVersion(version=version))
+
+
+async def test_a_manager_without_nodes_waits_for_the_first_to_join(bench: Bench, place: Place) -> None:
+    bench.directory.managers.clear()
+    waiting = asyncio.create_task(bench.nodes.wait_for_first_join())
+    await bench.nodes.join(Announcement(identity=NODE, address=place.address))
+    assert not waiting.done()
+    await bench.record()
+    await waiting
