@@ -169,18 +169,22 @@ class Manager:
         self._core.etcd_split.has_foreign_endpoint = lambda: bool(self.coordination.foreign_endpoints)
         self.peers = PeerHttp(resolver, secret, link_settings.client_tls)
         heard_peers = HeardPeers(self._core, resolver, secret, link_settings.client_tls)
-        self.nodes = Nodes(self.driver, self.records, self.peers, config.cluster)
+        self.nodes = Nodes(self.driver, self.records, self.peers, config.cluster, list(map(str, config.nodes)))
         access = AccessControl(config.arn_region, config.account_id, enforced=config.require_auth)
         self.queues = QueueService(self.driver, self.records, access)
         self.queues.consumers.window_s = config.consumer_window_s
+        self.queues.plain_records = self.records.plain
         self._core.env.observers.on_dead_letters = self.queues.consumers.count_dead_letters
         self.metrics = Metrics(self.driver)
         text = "Copies and completion events that their queue did not get: the log says why"
         self.metrics.add_counter(
             "shadowq_undeliverable_copies", text, lambda: self._core.env.observers.undeliverable_copies
         )
-        stale_names = lambda: resolver.stale + self.coordination.resolver.stale  # noqa: E731 - as short as it can be
-        self.metrics.add_gauge("shadowq_dns_stale", "DNS records in use past their TTL", stale_names)
+        self.metrics.add_gauge(
+            "shadowq_dns_stale",
+            "DNS records in use past their TTL",
+            lambda: resolver.stale + self.coordination.resolver.stale,
+        )
         self.metrics.add_gauge("shadowq_etcd_up", "1: etcd is reachable", lambda: self.coordination.healthy)
         self.metrics.add_gauge("shadowq_etcd_split", "1: a second etcd cluster is detected", self._sees_two_etcds)
         self.metrics.registry.register(self.certificates)
@@ -226,6 +230,7 @@ class Manager:
         while not self._core.directory.synchronized or self._core.upgrade.refusal:
             was_too_old = self._core.directory.synchronized
             await asyncio.sleep(VERSION_POLL_SECONDS)
+        await self.nodes.wait_for_first_join()
         return was_too_old
 
     async def _begin_work(self, upgrade: UpgradeApi) -> None:
@@ -294,13 +299,20 @@ class Manager:
 
     def _unix_ms(self) -> int:
         """Return the Unix time as most nodes know it, so that a manager with a wrong clock counts in the right hour."""
-        now, env = self.driver.now(), self._core.env
-        return now.monotonic_ms + env.clock.unix_offset_ms() if env.links.nodes else now.clock_ms
+        now, offset_ms = self.driver.now(), self._core.env.clock.confirmed_offset_ms()
+        return now.clock_ms if offset_ms is None else now.monotonic_ms + offset_ms
 
     def _start_usage(self) -> None:
         etcd, core, unix_ms = self.coordination, self._core, self._unix_ms
         ledger = Ledger(etcd.beside("usage"))
-        self.usage = Recorder(ledger, self.process_id, unix_ms, etcd.database_bytes, self.config.usage_etcd_bytes_max)
+        self.usage = Recorder(
+            ledger,
+            self.process_id,
+            unix_ms,
+            etcd.database_bytes,
+            self.config.usage_etcd_bytes_max,
+            is_time_confirmed=lambda: core.env.clock.confirmed_offset_ms() is not None,
+        )
         self.usage.last_use = self._last_use = LastUse(etcd.beside("usage"), core.directory.access_keys)
         text = "1: usage cannot be saved, and waits in this manager's memory"
         self.metrics.add_gauge("shadowq_usage_unsaved", text, lambda: bool(self.usage.problem))

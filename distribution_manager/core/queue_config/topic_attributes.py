@@ -94,3 +94,13 @@ def subscriptions_of(attributes: Mapping[str, str]) -> list[Subscription]:
 
 def size_bytes_max(attributes: Mapping[str, str]) -> int:
     return int(attributes.get(SIZE, SIZE_BYTES_DEFAULT))
+
+
+def with_replay_status(topic: QueueMetadata, known: Subscription, before: str, after: str) -> QueueMetadata:
+    """Return the topic with this replay's next status. It is unchanged unless the replay has the status ``before``."""
+    for one in subscriptions_of(topic.attributes):
+        if (one.id, one.replay_id, one.replay_status) == (known.id, known.replay_id, before):
+            version = topic.version if before == PENDING else one.replay_version
+            changed = msgspec.structs.replace(one, replay_status=after, replay_version=version)
+            return msgspec.structs.replace(topic, attributes=topic.attributes | changed.as_attribute())
+    return topic
