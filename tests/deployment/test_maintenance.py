@@ -92,7 +92,7 @@ def test_a_lost_machine_is_replaced(desk: Desk) -> None:
 
 def test_the_old_machines_keys_are_cut_off(desk: Desk) -> None:
     def statuses() -> list[str]:
-        curl = "curl -sk -o /dev/null -w '%{http_code} '"
+        curl = "curl -sk --http1.1 -o /dev/null -w '%{http_code} '"
         link = f'{curl} --cert host.crt --key host.key -H "Authorization: Bearer $(cat secret)"'
         return desk.run(f"""cd ~/old-disk
             for at in 9424/admin/status 9524/identity; do {link} https://q2.example.org:$at; done

@@ -358,7 +358,7 @@ def test_the_nodes_key_is_rotated(desk: Desk) -> None:
 def test_every_port_refuses_strangers(desk: Desk) -> None:
     def status(options: str, place: str) -> str:
         return desk.run(
-            f"curl -sk -o /dev/null -w '%{{http_code}}' {options} https://q1.example.org:{place} || :"
+            f"curl -sk --http1.1 -o /dev/null -w '%{{http_code}}' {options} https://q1.example.org:{place} || :"
         ).stdout
 
     operator, member = (f"--cert {name}.crt --key {name}.key" for name in ("me", "hosts/q1.example.org/etc/etcd"))
@@ -432,7 +432,7 @@ def test_roles_hold_and_the_log_says_who_did_what(desk: Desk) -> None:
 def test_a_removed_operators_files_open_nothing(desk: Desk) -> None:
     def statuses() -> list[str]:
         places = "9424/{admin/status,metrics,healthz} 9524/{identity,metrics,healthz} 2379/version 2380/version"
-        curl = "curl -sk -o /dev/null -w '%{http_code} ' --cert eve/me.crt --key eve/me.key"
+        curl = "curl -sk --http1.1 -o /dev/null -w '%{http_code} ' --cert eve/me.crt --key eve/me.key"
         token = '-H "Authorization: Bearer $(cat eve/me.token)"'
         return desk.run(f"for at in {places}; do {curl} {token} https://q1.example.org:$at || :; done").stdout.split()
 
