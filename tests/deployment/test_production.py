@@ -87,6 +87,7 @@ the brokers that a bridge needs. Migrations, workers and proxies run beside appl
 Snapshots have a test below."""
 MANAGERS = "--manager q1.example.org:9424"
 TLS = "--tls-ca ca.crt --tls-cert me.crt --tls-key me.key"
+AUDIT_KEYS = "$(shadowq keys list | grep audit | grep -o 'SQKA[A-Z0-9]*' | sort -u)"
 SHOP = "python -c 'from shop import *; {}'"
 SHOP_PROGRAM = """
 import os, runpy, sys
@@ -133,6 +134,21 @@ TOUR: list[str | tuple[str, Callable[[Any], object]]] = [
     ("unpause orders-again", lambda out: out["pause"] is None),
     ("messages release orders-again --all", lambda out: out["done"] == 0),
     ("messages delete orders-again --body hello", lambda out: out["done"] == 2),
+    ("queues create notes VisibilityTimeout=7", lambda out: out["name"] == "notes"),
+    ("queues change notes MaxRate=20/minute", lambda out: out["changed"] == "notes"),
+    ("queues show notes", lambda out: out["attributes"]["MaxRate"] == "20/minute"),
+    ("queues list --search notes", lambda out: len(out["queues"]) == 1),
+    ("topics create news", lambda out: out["name"] == "topic:news"),
+    ("topics change news DisplayName=News", lambda out: out["changed"] == "topic:news"),
+    ("topics subscribe news notes", lambda out: out["id"]),
+    ("topics show news", lambda out: [one["queue"] for one in out["subscriptions"]] == ["notes"]),
+    ("topics list", lambda out: len(out["topics"]) == 1),
+    ("topics test news hello", lambda out: [one["matches"] for one in out["subscriptions"]] == [True]),
+    ("topics unsubscribe news notes --yes", lambda out: out["deleted"]),
+    ("topics delete news --yes", lambda out: out["deleted"] == "topic:news"),
+    "shadowq messages send notes hello",
+    ("queues purge notes --yes", lambda out: out["done"] == 1),
+    ("queues delete notes --yes", lambda out: out["deleted"] == "notes"),
     ("promote orders --to paris", lambda out: out["primary"] == "node-paris"),
     ("drain paris", lambda out: out["safe"] and not out["primaries"]),
     ("drain paris --undo", lambda out: out["name"] == "paris"),
@@ -154,7 +170,9 @@ TOUR: list[str | tuple[str, Callable[[Any], object]]] = [
     ),
     SHOP.format('here.delete_queue(QueueUrl=queue + "-old")'),
     ("keys create audit --allow 'Get*:*'", lambda out: out["SecretAccessKey"]),
-    ("keys revoke $(shadowq keys list | grep audit | grep -o 'SQKA[A-Z0-9]*')", lambda out: len(out["revoked"]) == 1),
+    (f"keys change {AUDIT_KEYS} --expires 1d", lambda out: out["expires"]),
+    (f"keys rotate {AUDIT_KEYS} --overlap 1h", lambda out: out["SecretAccessKey"]),
+    (f"keys revoke {AUDIT_KEYS}", lambda out: len(out["revoked"]) == 2),
     ("policy orders --remove", lambda out: out["policy"] is None),
     ("keys list", lambda out: [key["user"] for key in out] == ["shop"]),
     "pip install --quiet 'shadowq[drill]'",

@@ -39,7 +39,7 @@ MUTATIONS = (
     Mutation(
         "ack before fsync",
         f"{NODE}/node.py",
-        "pending.appended[link, shard] = Appended(shard, message.token, answer)\n",
+        "pending.appended[link, shard] = Appended(shard, message.token, answer, copies_history)\n",
         "self._pending.sends.append((link, Appended(message.shard, message.token, answer)))\n",
     ),
     Mutation(

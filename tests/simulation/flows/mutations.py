@@ -42,8 +42,8 @@ FLOW_MUTATIONS = (
         "targets",
         "dead letters for a deleted queue are dropped",
         DELIVERY,
-        "self._missing, self._instead, {self._name",
-        'self._missing, "", {self._name',
+        "self._missing, self._instead, lanes",
+        'self._missing, "", lanes',
     ),
     _fault(
         "payloads",

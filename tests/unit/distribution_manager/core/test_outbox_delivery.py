@@ -19,6 +19,7 @@ from distribution_manager.core.etcd.records import (
 from distribution_manager.core.etcd.transactions import Put, Transaction
 from distribution_manager.core.limits import DEAD_LETTER_WAIT_MS
 from distribution_manager.core.manager_messages import Verdict
+from distribution_manager.core.queue_config.keeper_queues import keeper_name
 from distribution_manager.core.recovery.rolled_back_shards import set_back_shards
 from shadowq.protocol.commands import Batch, Content, Export, Purge, Receive, Received, Send
 from tests.cluster.cluster import QUEUE_ID, SHARD
@@ -205,7 +206,8 @@ def test_copies_wait_for_a_subscriber_that_a_restored_etcd_has_lost() -> None:
     world.run(10_000)
     machines = {key: replica.machine for key, replica in world.nodes["a"].core.replicas.items()}
     assert machines[shard].messages() == 11
-    assert list(machines[SHARD].read_outbox(0, 1)) == [], "copies for a queue that nobody holds are dropped"
+    waiting = [(one.target, one.source) for one in machines[SHARD].read_outbox(0, 99)]
+    assert waiting == [(keeper_name(topic), "never")] * 11, "copies for a queue that nobody holds go to the keeper"
 
 
 @pytest.mark.parametrize("subscribers", ["audit", "audit,stuck"])

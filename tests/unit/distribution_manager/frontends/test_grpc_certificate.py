@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import grpc
 
 from distribution_manager.frontends.grpc.server import GrpcServer
-from shadowq.net.certificates import _end_s
+from shadowq.net.certificates import file_end_s
 from shadowq.protocol.addresses import Address
 from tests.certificates import certify, make_authority
 
@@ -30,4 +30,4 @@ async def test_files_with_byte_order_marks(tmp_path: Path) -> None:
             await asyncio.wait_for(channel.channel_ready(), 30)
     finally:
         await server.shutdown(0)
-    assert _end_s(chain) > time.time()
+    assert file_end_s(chain) > time.time()

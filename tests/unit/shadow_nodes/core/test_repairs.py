@@ -559,15 +559,25 @@ def salvaged(world: Backlog, capsys: pytest.CaptureFixture[str]) -> tuple[int, l
     return status, [json.loads(line)["body"] for line in capsys.readouterr().out.splitlines()]
 
 
-@pytest.mark.parametrize("wait_ms", [0, 2 * STUCK_AFTER_MS])
-def test_replicas_that_wait_for_each_other_are_salvaged_whole(wait_ms: int, capsys: pytest.CaptureFixture[str]) -> None:
+def waiting_for_each_other() -> Backlog:
     """Two need an entry that the third has dropped. The third needs a message that they have only after that entry."""
     world, seq = sent_and_dropped_by_c()
     world.flip("c", 11)
     damage_on_a_and_b(world, seq)
     world.restart("abc")
-    world.run(wait_ms)
     assert [world.replica(node).suspended for node in "abc"] == [True, True, False]
+    return world
+
+
+def test_replicas_that_wait_for_each_other_are_repaired_from_an_unapplied_send() -> None:
+    world = waiting_for_each_other()
+    world.run(2 * STUCK_AFTER_MS)
+    world.assert_whole()
+    assert world.drain() == [*world.bodies, *"xyz"]
+
+
+def test_replicas_that_wait_for_each_other_are_salvaged_whole(capsys: pytest.CaptureFixture[str]) -> None:
+    world = waiting_for_each_other()
     assert world.counts("lost") == [{}] * 3
     assert salvaged(world, capsys) == (0, [*world.bodies, *"xyz"])
     flip_row(world.files("c"), SHARD, Kind.MESSAGE)

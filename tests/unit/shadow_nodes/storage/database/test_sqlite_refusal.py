@@ -275,7 +275,7 @@ def test_a_store_does_not_open_while_another_program_reads_it(tmp_path: Path, mo
 
 
 WITHOUT_MEMORY = """
-import resource, sys
+import resource, sys, urllib.request  # Path.as_uri would import the last one later
 from pathlib import Path
 from shadow_nodes.storage.old_formats.log_in_database import LogInDatabaseStore
 
