@@ -305,7 +305,7 @@ def test_a_trace_says_where_it_cannot_follow(clients, sqs, you):
     clients.publish("news", "headline")
     printed = wait_for(lambda: "published" in (text := you.run("trace", "headline", "--since", since)[1]) and text, 30)
     assert "This is incomplete: forgetful: it has not arrived there yet, or its history lacks the message" in printed
-    assert "these keep no history: forgetful" in you.says("trace", "headline", "--since", since)
+    assert re.search("these keep no history: .*forgetful", you.says("trace", "headline", "--since", since))
 
 
 @pytest.mark.slow

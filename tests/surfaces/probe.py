@@ -264,6 +264,9 @@ def _metrics(program: str) -> Iterator[str]:
 def running() -> Iterator[str]:
     in_another_process("up", "--detach", "--port", "0", "--regions", ",".join(REGIONS), "--wait-s", "200")
     try:
+        if (key := DATA / "etcd-key").exists():  # Answers name the keys in use, and a new key has a random id.
+            key.unlink()
+            in_another_process("restart", *(f"manager-{region}" for region in REGIONS))
         use_queues()
         for route in sorted(set(Path("hooks/routes").read_text().splitlines())):
             program, method, path = route.split()
