@@ -122,7 +122,8 @@ def spellings(text: str) -> frozenset[str]:
     plain, escaped = json.dumps(text, ensure_ascii=False)[1:-1], json.dumps(text)[1:-1]
     of_go = re.sub("[<>&]", lambda found: f"\\u{ord(found[0]):04x}", plain)
     of_dotnet = re.sub(r"(?<=\\u)[0-9a-f]{4}", lambda found: found[0].upper(), escaped)
-    compact = re.sub(r'(?<=[":,{\[])\s+|\s+(?=[}\]])', "", text) if '":' in text else text  # pages indent JSON
+    # Pages show JSON with indents.
+    compact = re.sub(r'(?<=[":,{\[])\s+|(?<!\s)\s++(?=[}\]])', "", text) if '":' in text else text
     once = {text, compact, plain, escaped, escaped.replace("/", "\\/"), of_go, of_dotnet}
     return frozenset(once | {json.dumps(one, ensure_ascii=False)[1:-1] for one in once})
 

@@ -182,6 +182,7 @@ def test_short_and_missing_files_need_no_operator(tmp_path: Path, capsys: pytest
         url = sqs.create_queue(QueueName="q", Attributes={"ShadowFactor": "2"})["QueueUrl"]
         for node, pattern, kept in ("node-a", "segment-*", "is kept"), ("node-b", "store.db", "is empty"):
             sqs.send_message(QueueUrl=url, MessageBody=node)
+            assert site.run("status", "--wait-s", WAIT_S)[0] == 0  # The quorum may not have included this node.
             cluster.kill(node)
             path = max((cluster.data_dir / node).glob(pattern))
             path.unlink() if pattern == "store.db" else os.truncate(path, 8_192)

@@ -7,6 +7,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 
 from shadowq_tools.cli import main
 from shadowq_tools.drills.workload import make_client
@@ -45,7 +46,7 @@ def test_an_encrypted_store_opens(former, tmp_path):
         assert bodies(receive(sqs, url)) == sent
 
 
-def test_init_keeps_the_hosts_secrets_and_certificates(former, tmp_path, monkeypatch):
+def test_init_keeps_the_secrets_and_authorities_and_renews_the_certificates(former, tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
     unpack(former.commit, tree := tmp_path / "tree")
     init, hosts = ["init", str(live := tmp_path / "live")], ["a=10.0.0.1", "b=10.0.0.2", "c=10.0.0.3"]
@@ -54,4 +55,12 @@ def test_init_keeps_the_hosts_secrets_and_certificates(former, tmp_path, monkeyp
     kept = {file: data for file, data in kept.items() if not data.startswith(b"#!")}  # Scripts follow the release.
     assert {"secret", "ca.key", "host.crt"} <= {file.name for file in kept}
     assert main([*init, "--no-dns-check"]) == 0
-    assert kept.items() <= contents(live).items()
+    now = contents(live)
+    changed = {file for file, data in kept.items() if now[file] != data}
+    assert changed == {file for file in kept if file.suffix == ".crt" and not file.stem.endswith("ca")}
+    for file in changed:
+        before, after = (x509.load_pem_x509_certificate(one[file]) for one in (kept, now))
+        assert (after.issuer, after.public_key()) == (before.issuer, before.public_key())
+        assert after.not_valid_after_utc > before.not_valid_after_utc
+    assert main([*init, "--no-dns-check"]) == 0
+    assert {file: now[file] for file in kept}.items() <= contents(live).items()

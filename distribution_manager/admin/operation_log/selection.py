@@ -8,7 +8,6 @@ Invariant: an undo takes a deletion only if no Undo in the log has brought it ba
 from __future__ import annotations
 
 import enum
-import re
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
@@ -170,7 +169,8 @@ class Wanted(NamedTuple):
 
     def names(self, *consumers: str) -> bool:
         """A consumer is written as KEY@ADDRESS/WORKER, and whole parts name it too. A worker may have @ and /."""
-        return any(re.search(f"(?:^|[@/]){re.escape(self.consumer)}(?:$|[@/])", one) for one in consumers)
+        parts = f"/{self.consumer}/".replace("@", "/")
+        return any(parts in f"/{one}/".replace("@", "/") for one in consumers)
 
 
 @dataclass
