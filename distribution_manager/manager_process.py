@@ -353,6 +353,8 @@ class Manager:
         consumers = ConsumersApi(context, self.config.no_consumer_after_s)
         patient = context._replace(peers=self.peers)  # waits for a peer even without its heartbeats
         cipher, etcd, backups = self.records.cipher, self.coordination, self._backups
+        # A manager that checks no keys has its file for schedules only, and those that check them may lack it.
+        key_cipher = cipher if self.config.require_auth else None
         self.admin.mount(
             app,
             activity,
@@ -367,7 +369,7 @@ class Manager:
             QueueSettingsApi(context),
             QueuesApi(context, activity, consumers),
             DrillsApi(etcd.beside("drills")),
-            AccessKeysApi(self.driver, cipher, self.keys_file, self.queues.access.enforced, self._last_use),
+            AccessKeysApi(self.driver, key_cipher, self.keys_file, self.queues.access.enforced, self._last_use),
             BackupApi(patient),
             RecoveryApi(context),
             StorageApi(context),
