@@ -16,6 +16,7 @@ from shadowq.protocol.history import Fate, Happened
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.log_pages import Given, OperationOutcome, Repeated, Taken
 from shadowq.protocol.prerelease import sent_id
+from shadowq.protocol.tasks import NO_LIMITS, Limits
 from shadowq.telemetry.logs import time_text
 
 LogRecord = dict[str, Any]
@@ -197,6 +198,11 @@ def _described(  # noqa: PLR0911, PLR0912 - a table
 
 
 def _named_fields(value: Any) -> Any:
+    if isinstance(value, Limits):
+        per_second = (
+            value.receives if value.period_ms == NO_LIMITS.period_ms else 1000 * value.receives / value.period_ms
+        )
+        return msgspec.structs.asdict(value) | {"per_second": per_second}
     if isinstance(value, msgspec.Struct):
         return {name: _named_fields(field) for name, field in msgspec.structs.asdict(value).items()}
     return list(map(_named_fields, value)) if isinstance(value, tuple) else msgspec.to_builtins(value)

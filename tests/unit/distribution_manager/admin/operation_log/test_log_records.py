@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from distribution_manager.admin.operation_log.log_reader import LoggedEntry
-from distribution_manager.admin.operation_log.log_records import LogRecord, records
+from distribution_manager.admin.operation_log.log_records import LogRecord, _named_fields, records
 from distribution_manager.admin.operation_log.selection import Counts, arrivals
 from shadowq.protocol.commands import (
     Accept,
@@ -61,7 +61,7 @@ from shadowq.protocol.commands import (
 )
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.log_pages import Given, OperationOutcome, Repeated, Taken
-from shadowq.protocol.tasks import Course, WorkReport
+from shadowq.protocol.tasks import Course, Limits, WorkReport
 
 LIFE = 77
 OUTBOX_MESSAGES = [
@@ -261,3 +261,13 @@ def test_each_receive_of_a_bundle_has_a_record_with_its_own_message() -> None:
     found = records(LoggedEntry(entry, outcomes, {1: Caller(1, "", "", "c", "p")}), fifo=False, bodies=False)
     shown = [(one["request_id"][-2:], one["max_messages"], [got["number"] for got in one["given"]]) for one in found]
     assert shown == [("11", 1, [5]), ("12", 1, [6]), ("13", 1, [])]
+
+
+def test_a_rate_is_also_shown_per_second():
+    assert _named_fields(Limits(2, 50))["per_second"] == 50
+    assert _named_fields(Limits(0, 30, 60_000)) == {
+        "in_flight": 0,
+        "receives": 30,
+        "period_ms": 60_000,
+        "per_second": 0.5,
+    }
