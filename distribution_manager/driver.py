@@ -4,6 +4,7 @@ Model: callbacks from links, etcd and clients call the core. A *turn* begins wit
 the core. Everything that arrives in one turn shares log entries, frames and read-index rounds. A turn lasts one
 iteration of the loop, or longer while clients' calls keep coming or are expected: a busy manager makes few, large
 entries. A manager's only client never waits if it makes one call at a time. Answers are given out after each wave.
+Under a steady load from distant regions, turns also keep a pace: see core/turn_pace.py.
 """
 
 from __future__ import annotations
@@ -145,6 +146,8 @@ class ManagerDriver:
         self._expected_until_ms = 0
         """Until then, a turn with fewer calls pauses: see RETURN_SHARE."""
         self._pause: asyncio.TimerHandle | None = None
+        self._is_paced = False
+        """The pause is that of core/turn_pace.py, so neither an answer nor an expected call ends it."""
         self._turn_began_ms = 0
         self._staged: list[tuple[asyncio.Future[Answer], Callable[[], None]]] | None = None
         """Operations for the core: see STAGED_STEPS_MIN."""
@@ -300,7 +303,10 @@ class ManagerDriver:
         now = self.now()
         if not self._in_turn:
             self._in_turn, self._turn_began_ms = True, now.monotonic_ms
-            self._loop.call_soon(self._end_wave, 1)
+            if wait_ms := self.cluster.pace.wait_ms(now.monotonic_ms):
+                self._pause, self._is_paced = self._loop.call_later(wait_ms / 1000, self._end_pause), True
+            else:
+                self._loop.call_soon(self._end_wave, 1)
         self.core.turn(now)
 
     def at_end_of_turn(self, step: Callable[[], None]) -> None:
@@ -314,7 +320,7 @@ class ManagerDriver:
     def count_call(self) -> None:
         """A client's call belongs to this turn, even if it is submitted only at its end."""
         self._calls += 1
-        if self._pause is not None and self._calls >= self._expected_calls:
+        if self._pause is not None and self._calls >= (TURN_CALLS_MAX if self._is_paced else self._expected_calls):
             self._end_pause()
 
     def _end_wave(self, calls_before: int) -> None:
@@ -335,7 +341,7 @@ class ManagerDriver:
     def _end_pause(self) -> None:
         assert self._pause is not None
         self._pause.cancel()
-        self._pause, self._expected_calls = None, 0
+        self._pause, self._is_paced, self._expected_calls = None, False, 0
         self._loop.call_soon(self._end_wave, self._calls)
 
     def _give_answers(self) -> None:
@@ -388,6 +394,7 @@ class ManagerDriver:
                 self.core.cpu_scheduler.end_turn()
                 self._plan_wave()
             if self.core.env.work.has_any():
+                self.cluster.pace.sent(now.monotonic_ms)
                 self._carry_out(self.core.take_work())
             self._set_alarm()
         except Exception:
@@ -543,7 +550,12 @@ class ManagerDriver:
         answer = Answer(request.shard, request.session, request.counter, verdict, result, summary, request.bottleneck)
         self._polls.pop(future, None)
         self._answers.append((future, answer, request))
-        if self._pause is not None:
+        if verdict is Verdict.DONE:
+            self.cluster.pace.answered(self.cluster.now.monotonic_ms - request.arrived.monotonic_ms)
+        if self._is_paced:
+            if len(self._answers) == 1:
+                self._loop.call_soon(self._give_answers)
+        elif self._pause is not None:
             self._end_pause()
 
     async def transact(self, transaction: Transaction) -> Outcome | None:

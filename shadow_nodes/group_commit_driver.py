@@ -2,9 +2,10 @@
 
 Model: every input schedules a turn at the end of the event loop's turn. A turn sends what may be sent at once. Unless a
 write is in progress, it then takes a batch, writes it in one transaction, and sends its answers. Input that arrives
-while the writer's thread is busy goes into the next batch (group commit). When there is nothing to write, the store
-reclaims space: without a pause if the node is idle or its disk nearly full, otherwise one step now and then. If a
-step leaves more to reclaim, further steps get a share of the time, even if batches wait.
+while the writer's thread is busy goes into the next batch (group commit). The frames of a busy manager in another
+region wait a few milliseconds for a write, and mostly join that for the next frame of this region's manager. When there
+is nothing to write, the store reclaims space: without a pause if the node is idle or its disk nearly full, otherwise
+one step now and then. If a step leaves more to reclaim, further steps get a share of the time, even if batches wait.
 Invariants: a batch's answers are sent only after its write has returned. If the disk has no room for a batch, the same
 batch is tried again until it has; no other is written before. After any other error of core or store nothing is sent
 any more, and ``on_fatal`` is called once, to end the process.
@@ -118,7 +119,8 @@ class NodeDriver:
         self._links: dict[LinkId, LinkWriter] = {}
         self._writer = ThreadPoolExecutor(1, "writer")
         self._reader = ThreadPoolExecutor(1, "reader")
-        self._turn_scheduled = False
+        self._turn_scheduled = self._batch_is_due = False
+        self._delay_timer: asyncio.TimerHandle | None = None
         self._write_in_progress: asyncio.Future[Any] | None = None
         self._write_began_s = self._ended_writes_seconds = 0.0
         self._write_is_long = False
@@ -151,7 +153,13 @@ class NodeDriver:
         try:
             self.guard_input(self.core.receive, link, messages, self._clock.now())
         finally:
-            self.wake()
+            delay_ms = self.core.write_delay_ms(link)
+            if not delay_ms:
+                self.wake()
+            else:
+                self._delay_timer = self._delay_timer or self._loop.call_later(delay_ms / 1000, self._end_delay)
+                if self.core.has_sends:
+                    self._turn_soon()
 
     def now(self) -> Now:
         return self._clock.now()
@@ -203,6 +211,14 @@ class NodeDriver:
 
     def wake(self) -> None:
         """There may be something to send or to write at the end of the loop's turn."""
+        self._batch_is_due = True
+        self._turn_soon()
+
+    def _end_delay(self) -> None:
+        self._delay_timer = None
+        self.wake()
+
+    def _turn_soon(self) -> None:
         if not self._turn_scheduled:
             self._turn_scheduled = True
             self._loop.call_soon(self._turn)
@@ -221,7 +237,8 @@ class NodeDriver:
         sends = self.core.take_sends()
         if sends:
             self._send(sends)
-        if not self.is_writing:
+        if self._batch_is_due and not self.is_writing:
+            self._batch_is_due = False
             self.guard(self._begin_batch)
 
     def _begin_batch(self) -> None:
@@ -235,6 +252,9 @@ class NodeDriver:
             self._begin_write(next, steps, _NO_STEP).add_done_callback(lambda done: self._stepped(done, result))
         else:
             self._batch_is_next = False
+            if self._delay_timer is not None:
+                self._delay_timer.cancel()
+                self._delay_timer = None
             self._write(self.core.take_batch())
             if self._steps:
                 self.wake()
@@ -332,6 +352,7 @@ class NodeDriver:
             self.fail(error)
         elif not self.stopped:
             self.guard(lambda: self._written(batch, done.result(), inline=False))
+            self._batch_is_due |= self._delay_timer is None
             self._turn()
 
     def _written(self, batch: NodeBatch, seconds: float, *, inline: bool) -> None:
@@ -349,7 +370,7 @@ class NodeDriver:
         if former is not None:
             _log_set_back(former)
         if self.core.has_sends:
-            self.wake()
+            self._turn_soon()
         for reading in self.core.copies.take_snapshot_loads():
             self._read_snapshot(reading)
 

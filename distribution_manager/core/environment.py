@@ -25,6 +25,7 @@ from distribution_manager.core.process_load import ProcessLoad
 from distribution_manager.core.queue_config.queue_attributes import decode_queue
 from distribution_manager.core.resend_detector import ResendDetector
 from distribution_manager.core.timers import Timers
+from distribution_manager.core.turn_pace import TurnPace
 from distribution_manager.core.work import NodeRoute, OnOutcome, ReplyTo, Work
 from shadowq.now import Now
 from shadowq.protocol import versions
@@ -82,6 +83,7 @@ class Environment:
         """By name, the keepers that outboxes wait for, each with its source. service/keepers.py takes them out."""
         self.transactions_under_way = 0
         self.timers = Timers()
+        self.pace = TurnPace()
         self.commit_notices = CommitNotices(self.timers, lambda: self.now.monotonic_ms)
         self.work = Work()
         self.reported: list[OwnerEvent] = []

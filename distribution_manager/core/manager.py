@@ -102,6 +102,7 @@ class ManagerCore:
             to_node=env.send_pulse,
             to_manager=env.send_to_manager,
             assessed=self.router.forwarding.review_ways,
+            take_pace_ms=env.pace.take_interval_ms,
         )
         self._owner_search = OwnerSearch(env, self.router, self.ownership)
         self.topology = Topology(env)
@@ -230,6 +231,7 @@ class ManagerCore:
             self.nodes.follow_recovery()
             self.recoveries.tick()
             return
+        self.env.pace.tick(now_ms)
         self.etcd_split.tick()
         self.nodes.follow_recovery()
         self.env.links.etcd_report = self.etcd_split.report

@@ -26,6 +26,8 @@ class _Link:
         self.manager = hello.manager
         self.process_id = hello.process_id
         self.newest = hello.newest
+        self.region = hello.region
+        self.pace_ms = 0
         self.heard_ms = now.monotonic_ms
         self.bound_ms: int | None = None
         """That of its last Pulse."""
@@ -90,6 +92,10 @@ class ManagerLinks:
         known = self._links[link]
         return known.manager, known.process_id
 
+    def write_delay_ms(self, link: LinkId, region: str) -> int:
+        known = self._links.get(link)
+        return 0 if known is None or known.region == region else known.pace_ms
+
     def other_than(self, link: LinkId) -> list[LinkId]:
         return [other for other in self._links if other != link]
 
@@ -115,6 +121,7 @@ class ManagerLinks:
 
     def pulsed(self, link: LinkId, pulse: Pulse, write_ms: int, now: Now) -> None:
         sender = self._links[link]
+        sender.pace_ms = pulse.pace_ms
         sender.bound_ms, sighting = pulse.bound_ms, self._sightings[sender.manager]
         if pulse.report is not None and sighting.process_id == sender.process_id:
             self._report(replace(sighting, report=pulse.report, link=link))

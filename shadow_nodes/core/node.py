@@ -209,6 +209,10 @@ class NodeCore:
         self._to_list.pop(link, None)
         self._outbox_reads = {key: ask for key, ask in self._outbox_reads.items() if key[0] != link}
 
+    def write_delay_ms(self, link: LinkId) -> int:
+        """Return for how long the write for a frame of this link may wait for others: see Pulse."""
+        return self._links.write_delay_ms(link, self.config.region)
+
     def tick(self, now: Now) -> None:
         """Call it every HEARTBEAT_INTERVAL_MS."""
         self._aging.tick(now)

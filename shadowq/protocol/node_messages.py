@@ -100,6 +100,8 @@ class Pulse(Value, frozen=True, tag=15):
     """Return both in the Echo."""
     report: LinkReport | None = None
     """Put it into your Sighting of me."""
+    pace_ms: int = 0
+    """My frames wait for up to this time. If you are in another region, so may your writes for me."""
 
 
 class Relay(Value, frozen=True, tag=63):

@@ -42,12 +42,15 @@ class Heartbeats:
         to_node: Callable[[str, Pulse], None],
         to_manager: Callable[[str, ManagerMessage], None],
         assessed: Callable[[], None],
+        take_pace_ms: Callable[[], int],
     ) -> None:
         self._links = links
         self._timers = timers
         self._to_node = to_node
         self._to_manager = to_manager
         self._assessed = assessed
+        self._take_pace_ms = take_pace_ms
+        self._pace_ms = 0
         self._monitor = LinkMonitor(links, load)
         self._quick = False
         self._skips_managers = False
@@ -108,6 +111,7 @@ class Heartbeats:
         excess_ms = self._note_delay(interval_ms, most_are_late=quorum(len(overdue)) <= len(late) < len(overdue))
         silent = {name: _overdue_ms(other, now_ms, stalled_ms) for name, other in links.managers.items()}
         self._monitor.assess(overdue, silent)
+        self._pace_ms = self._take_pace_ms()
         for node, link in links.nodes.items():
             bound_ms = patience_ms + link.round_trip.least_ms - overdue[node] - excess_ms * (node in late)
             self._pulse_node(node, max(0, bound_ms))
@@ -121,7 +125,7 @@ class Heartbeats:
     def _pulse_node(self, node: str, bound_ms: int, *, continues_proof: bool = False) -> None:
         links, now_ms = self._links, self._links.clock.now.monotonic_ms
         padding = links.node_probes[node].pulse(now_ms, pads=self._monitor.pads, continues_proof=continues_proof)
-        self._to_node(node, Pulse(bound_ms, now_ms, padding, self._monitor.report))
+        self._to_node(node, Pulse(bound_ms, now_ms, padding, self._monitor.report, self._pace_ms))
 
     def _pulse_manager(self, manager: str, *, continues_proof: bool = False) -> None:
         links, now_ms = self._links, self._links.clock.now.monotonic_ms

@@ -27,7 +27,7 @@ LARGE_BYTES = 64 * KIB
 REDIRECTS_MS = 1_000
 """A manager that asks a former owner later probably cannot reach the new one."""
 
-_DONE = Verdict.DONE
+_CARRIED_OUT = (Verdict.DONE, Verdict.DELEGATED)
 
 
 class _ForwardedRequest(Request, kw_only=True):
@@ -144,7 +144,9 @@ class PeerRequests:
             request.substitute,
         )
         is_small = max(request.size_bytes, request.result_bytes) < DEFERRED_BYTES_MAX
-        if request.is_delegated and is_small and verdict in (_DONE, Verdict.DELEGATED):
+        if is_done := verdict in _CARRIED_OUT:
+            self._env.pace.answered(self._env.now.monotonic_ms - request.arrived.monotonic_ms)
+        if is_done and request.is_delegated and is_small:
             self._env.reply_later(request.connection, answer)  # Its client gets the answer from the nearby replica.
         else:
             self._env.reply(request.connection, answer)

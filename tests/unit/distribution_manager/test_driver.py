@@ -97,7 +97,7 @@ async def test_long_polls_end_when_the_manager_stops(driver: ManagerDriver, monk
     driver.end_long_polls()
     assert not wanted()
     poll.end_wait.assert_called_once()
-    answered(Mock(origin=NO_ORIGIN), Verdict.DONE, Batch([]), None)
+    answered(Mock(origin=NO_ORIGIN, arrived=Now(0, 0)), Verdict.DONE, Batch([]), None)
     assert (await future).result == Batch([])
 
 
@@ -149,6 +149,7 @@ class Turns:
     async def answer(self, calls: int, took_ms: int = 100) -> None:
         """Answers the oldest operation, as a bundle of so many calls."""
         request = Mock(origin=Origin(bundled=tuple(range(1, calls))), arrived_ms=1_000 - took_ms)
+        request.arrived = Now(request.arrived_ms, 0)
         self.driver.enter()
         self._submitted.pop(0)[-1](request, Verdict.DONE, None, None)
         await self.call(0)
@@ -193,6 +194,23 @@ async def test_no_answer_waits_for_the_end_of_a_pause(turns: Turns) -> None:
     assert not await turns.call(1)
     await turns.answer(10)
     assert second.done()
+
+
+async def test_a_paced_turn_gives_answers_at_once_and_ends_with_its_timer(turns: Turns, monkeypatch) -> None:
+    first, _ = turns.futures
+    monkeypatch.setattr(turns.driver.cluster.pace, "wait_ms", lambda _: 5)
+    await turns.answer(1)
+    assert first.done()
+    assert not await turns.call(3)
+    seconds, ring = turns.timer.call_args.args
+    assert seconds == 0.005
+    ring()
+    assert await turns.call(0)
+
+
+async def test_a_full_turn_does_not_keep_the_pace(turns: Turns, monkeypatch) -> None:
+    monkeypatch.setattr(turns.driver.cluster.pace, "wait_ms", lambda _: 5)
+    assert [await turns.call(count) for count in (1, TURN_CALLS_MAX - 1)] == [False, True]
 
 
 async def test_a_turn_without_calls_never_pauses(turns: Turns) -> None:

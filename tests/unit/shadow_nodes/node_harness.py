@@ -93,15 +93,21 @@ class Manager:
         *,
         process_id: int = LIFE,
         cluster_version: int = NEWEST,
+        region: str = "r1",
     ) -> Manager:
         manager = cls(await session.ws_connect(f"ws://127.0.0.1:{port}/link", max_msg_size=0))
-        await manager.hello(name, cluster, process_id, cluster_version)
+        await manager.hello(name, cluster, process_id, cluster_version, region)
         return manager
 
     async def hello(
-        self, name: str = "m1", cluster: str = "c", process_id: int = LIFE, cluster_version: int = NEWEST
+        self,
+        name: str = "m1",
+        cluster: str = "c",
+        process_id: int = LIFE,
+        cluster_version: int = NEWEST,
+        region: str = "r1",
     ) -> None:
-        await self.send(Hello(OLDEST_DATA, cluster, name, process_id, "r1", NEWEST, cluster_version))
+        await self.send(Hello(OLDEST_DATA, cluster, name, process_id, region, NEWEST, cluster_version))
 
     async def send(self, *messages: ToNode) -> None:
         await self.socket.send_bytes(encode_frame(list(messages)))

@@ -28,6 +28,7 @@ from shadowq.protocol.node_messages import (
     NoRoom,
     Ping,
     Pong,
+    Pulse,
     Sighting,
     Sightings,
     Stale,
@@ -123,6 +124,32 @@ async def test_input_during_a_write_is_written_in_one_batch(start_node, connect)
     assert len(store.batches) == before + 1
     assert [len(write.entries) for write in batch] == [2, 1]
     assert store.threads == {"writer_0"}
+
+
+async def test_entries_of_a_busy_distant_manager_join_the_next_write_for_this_region(start_node, connect) -> None:
+    store = DecidedStore()
+    server = await start_node(store)
+    near, far = await connect(server), await connect(server, name="m2", process_id=6, region="r2")
+    await near.fence()
+    await far.fence(shard_key(8, 0))
+    server.driver._tick_timer.cancel()  # A tick would write, too.
+    before = len(store.batches)
+    await far.send(Pulse(60_000, pace_ms=60_000), append(1, sends_entry(1), shard=shard_key(8, 0)), Ping(1))
+    await far.take(Pong)
+    assert (len(store.batches), far.has(Appended)) == (before, False)
+    await near.send(Pulse(60_000, pace_ms=60_000), append(1, sends_entry(1)))
+    await far.take(Appended)
+    assert [len(batch) for batch in store.batches[before:]] == [2]
+
+
+async def test_entries_of_a_busy_distant_manager_wait_no_longer_than_its_pace(start_node, connect) -> None:
+    server = await start_node(DecidedStore())
+    far = await connect(server, region="r2")
+    await far.fence()
+    server.driver._tick_timer.cancel()
+    for seq in (1, 2):
+        await far.send(Pulse(60_000, pace_ms=5), append(seq, sends_entry(seq)))
+        assert (await far.take(Appended)).seq == seq
 
 
 async def test_one_frame_carries_the_answers_of_many_shards(start_node, connect) -> None:
