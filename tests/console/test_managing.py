@@ -167,7 +167,7 @@ def test_a_key_from_its_creation_to_its_revocation(you, cluster):
     you.click(f"Change: {old}", "Add a grant")
     you.examine("change-key")
     you.fill({"Queues": "billing", "Actions 2": "Publish", "Topics 2": "events", "Expires (UTC)": ""}, "Save")
-    you.see("topics events.*Never", you.find("table", "Access keys"))
+    you.see("Publish: topic events.*Never", you.find("table", "Access keys"))
     grants = [{"actions": actions, "queues": ["billing"]}, {"actions": ["Publish"], "queues": [], "topics": ["events"]}]
     assert (keys()[old]["grants"], keys()[old]["expires"]) == (grants, None)
 

@@ -221,7 +221,7 @@ def test_a_queue_is_deleted_only_with_the_messages_that_were_counted(aws, shadow
     queue = Queue(aws.sqs)
     said = shadowq("queues", "delete", queue.name, answer="yes\n", meanwhile=lambda: queue.send("new"), fails=True)
     assert "has new messages" in said
-    assert "with its 1 messages" in shadowq("queues", "delete", queue.name, answer="yes\n")
+    assert "with its 1 message." in shadowq("queues", "delete", queue.name, answer="yes\n")
     assert "NonExistentQueue" in code_of(aws.sqs.get_queue_url, QueueName=queue.name)
 
 

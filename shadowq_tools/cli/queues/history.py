@@ -15,6 +15,7 @@ from shadowq.client.admin import ClusterError
 from shadowq.protocol.ids import is_message_id
 from shadowq.protocol.limits import HISTORY_SECONDS_DEFAULT
 from shadowq.telemetry.logs import printable, time_text
+from shadowq.text.tables import counted
 from shadowq.text.terminal import notify, say
 from shadowq_tools.cli.arguments import REPEATED_PAIR, duration_s, positive_number, print_result, time_ms
 from shadowq_tools.cli.cluster_selection import add_cluster_command, admin_client, choose_cluster
@@ -173,7 +174,7 @@ def run_undo(options: argparse.Namespace) -> int:
         run.follow(admin_client(options).undo(cast("UndoQuery", query)))
     except (KeyboardInterrupt, ClusterError) as error:
         times = f"--since {time_text(options.since / 1000)} --until {time_text(run.start.get('until_ms', 0) / 1000)}"
-        done = f"; at least {_messages(run.put_back)} came back" * bool(run.put_back)
+        done = f"; at least {counted(run.put_back, 'message')} came back" * bool(run.put_back)
         resume = (
             f"{done}. To do the rest, run it again with {times}"
             if run.starts and not str(error).endswith(ACCEPT_GAPS) and not options.dry_run
@@ -182,7 +183,7 @@ def run_undo(options: argparse.Namespace) -> int:
         raise ClusterError(f"{str(error) or 'interrupted'}{resume}") from error
     count, named_ids = run.last["messages"], run.last["dependent_ids"]
     verb = "would be" if options.dry_run else "was" if count == 1 else "were"
-    text = f"{_messages(count)} {verb} put back into {options.queue}"
+    text = f"{counted(count, 'message')} {verb} put back into {options.queue}"
     shown = {name: value for name, value in (run.start | run.last).items() if name != "type"}
     if run.starts > 1 and not options.dry_run:  # The last manager cannot tell this undo's messages from earlier ones.
         text = f"all chosen messages are back in {options.queue}; their number is unknown, since a manager was lost"
@@ -209,7 +210,7 @@ def run_replay(options: argparse.Namespace) -> int:
     text = f"every message of the entries up to {start['to']} is in {options.into}"
     if is_counted:
         verb = "would be put into" if options.dry_run else "is in" if count == 1 else "are in"
-        text = f"{_messages(count)} {verb} {options.into}"
+        text = f"{counted(count, 'message')} {verb} {options.into}"
     names = "messages", "left_out", "waiting", "cancelled"
     counts = {name: run.last.get(name, 0) if is_counted else None for name in names}
     shown = {
@@ -240,15 +241,11 @@ class _Run:
                 else:
                     self.last, self.put_back = line, max(self.put_back, line.get("messages", 0))
                 if line["type"] == "progress":
-                    first, text = self.start.get("from", 0), _messages(line["messages"])
+                    first, text = self.start.get("from", 0), counted(line["messages"], "message")
                     total = line["found"] if "found" in line else self.start["to"] - first + 1
                     bar.show(line["next"] - first if "next" in line else line["messages"], max(1, total), text)
                 if line["type"] == "failed":
                     raise ClusterError(line["text"])
-
-
-def _messages(count: int) -> str:
-    return f"{count} message{'s' * (count != 1)}"
 
 
 def _left_out(end: ReplayLine) -> str:

@@ -12,7 +12,7 @@ from shadowq.admin import routes
 from shadowq.admin.queues import DeleteQuery, NewQueue, QueueDetails, QueueSummary, Settings
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.protocol.topics import TOPIC_PREFIX, is_topic
-from shadowq.text.tables import first_names, table
+from shadowq.text.tables import counted, first_names, table
 from shadowq_tools.cli.arguments import Run, positive_number, print_result
 from shadowq_tools.cli.cluster_selection import add_cluster_command, admin_client
 from shadowq_tools.cli.confirmation import add_yes, confirm
@@ -184,9 +184,10 @@ def run_delete(options: argparse.Namespace) -> int:
         except ClusterError as error:
             raise ClusterError(f"{error}. To delete it without a count of its messages, add --yes") from error
         query["bound"] = contents["bound"]
-        plan = f"This deletes queue {name} with its {contents['messages']:,} messages."
+        plan = f"This deletes queue {name} with its {counted(contents['messages'], 'message')}."
     if count := found["dead_letter_source_count"]:
-        plan += f" It is the dead-letter queue of {count:,} others, such as {found['dead_letter_sources'][0]}."
+        example = found["dead_letter_sources"][0]
+        plan += f" It is the dead-letter queue of {counted(count, 'other queue')}, such as {example}."
     if not is_topic(name):
         plan += " If it subscribes to a topic, its copies become dead letters until you unsubscribe it."
     confirm(options, plan)

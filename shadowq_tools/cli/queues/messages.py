@@ -22,6 +22,7 @@ from shadowq.admin.messages import MessageRow, MessagesQuery, NewMessage
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.protocol.tasks import FAILURE_ATTRIBUTE
 from shadowq.telemetry.logs import printable
+from shadowq.text.tables import counted
 from shadowq.text.terminal import notify, say
 from shadowq.text.text_files import FILE_BYTES_MAX, TextFileError, decode, within_limit
 from shadowq_tools.cli.arguments import (
@@ -261,7 +262,7 @@ def run_purge(options: argparse.Namespace) -> int:
     if not options.resume:
         contents = client.call(routes.QUEUE_CONTENTS({"queue": options.queue}))
         query["bound"] = contents["bound"]
-        plan = f"This deletes the {contents['messages']:,} messages of queue {options.queue}"
+        plan = f"This deletes the {counted(contents['messages'], 'message')} of queue {options.queue}"
         confirm(options, f"{plan}, except those in flight (now {contents['in_flight']:,}). Later ones stay.")
     elif "bound" not in _resumed(query, options.resume):
         raise ClusterError("--resume needs the whole text that the interrupted purge has printed")

@@ -15,7 +15,7 @@ const UNCHECKED = "This manager checks no keys, because it lacks require-auth. I
 
 const listed = (names, none) => names.join(", ") || none;
 const grantText = ({ actions, queues, topics }) =>
-  `${listed(actions, "nothing")}: ${listed(queues, "no queues")}${topics ? ` (topics ${listed(topics, "none")})` : ""}`;
+  `${listed(actions, "nothing")}: ${listed([...queues, ...(topics ?? []).map((one) => `topic ${one}`)], "no queues")}`;
 const grant = (one) => html`<div><${Folded} text=${grantText(one)} /></div>`;
 const identity = (user, key) => html`
   ${user}<br /><code class="id">${key.access_key_id}</code><br /><small>Created ${time(key.created)}</small>`;

@@ -63,7 +63,7 @@ export function AttributesAndTags({ target }) {
 export function changeSchedule(target, schedule) {
   const open = (settings) =>
     openDialog(html`<${SetAttribute} target=${{ ...target, settings }} name=${SCHEDULE + schedule} />`);
-  get("queue-settings", { queue: target.queue, bodies: 1 }).then(open, (error) => warn(capital(error.message)));
+  get("queue-settings", { queue: target.queue, bodies: 1 }).then(open, (error) => warn(error.message));
 }
 
 function SetAttribute({ target, name: given }) {
