@@ -5,9 +5,10 @@ Model: a node starts from *originals*, or from a copy that fits its *seal*: the 
 - The *running mark*, the file ``running``, has the seal. It also has its own inode number and time, which a crash and a
 snapshot of the disk keep. A copy has others, unless it is written over the originals.
 - The *witness* (storage/last_write_marker.py) shows older files that were copied back.
-- Release 0.1 renews neither: see storage/old_formats/unmarked_copies.py.
-Invariant: originals are never refused: not after a power loss, a full disk, a chown, or a run of release 0.1.
-docs/design/backup.md has the cases.
+- A store of format 2 may have neither up to date: see storage/old_formats/unmarked_copies.py.
+Invariant: originals are not refused after a power loss, a full disk or a chown. One false alarm remains: the clock is
+set back, the node crashes within a second, and a chown follows once the clock has caught up. Then remove ``running``.
+docs/design/storage.md has the argument.
 """
 
 from __future__ import annotations

@@ -119,7 +119,7 @@ def as_stored(record: AccessKeyRecord, cipher: SecretCipher | None, key_id: str 
 def _stored_spellings(lines: list[str]) -> list[str]:
     """Return every passphrase under which a record may be stored, the one that encrypts first.
 
-    Releases up to 0.2 took a byte order mark for a part of its line, and releases up to 0.3 a comment for a passphrase.
+    A stored record may be encrypted under a line with its byte order mark, or under a comment.
     """
     plain = list(map(_plain, lines))
     return list(dict.fromkeys([*plain, *lines, *(BYTE_ORDER_MARK + phrase for phrase in plain)]))

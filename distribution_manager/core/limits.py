@@ -42,7 +42,7 @@ wrong by less than this, and sessions are remembered for longer, so that a late 
 WINDOW_BYTES_MAX = 32 * MIB
 """Entries of a shard that its owner keeps for replicas that lag. A replica further behind copies from another node."""
 
-# --- overload: docs/design/overload.md -----------------------------------------------------------------------------
+# --- overload: docs/design/scale.md --------------------------------------------------------------------------------
 
 ADMISSION_WAIT_MS = 4_000
 """A call that has waited this long for a scarce resource is refused."""
@@ -51,7 +51,7 @@ ADMISSION_WAIT_MS_MAX = 8_000
 METERED_BACKLOG_BYTES = 1 * MIB
 """With so much ready in a shard, its receives count against their paths' windows."""
 
-# --- asynchronous queues: docs/design/asynchronous-queues.md -------------------------------------------------------
+# --- asynchronous queues: docs/design/replication.md ---------------------------------------------------------------
 
 AHEAD_MS_MAX = 400
 """While an entry has waited longer than this for its commit, new sends wait for theirs."""
@@ -95,7 +95,7 @@ IDLE_AFTER_MS = 30_000
 HANDOFFS_AT_STOP_MAX = 300
 """A manager that stops hands over so many shards: about a second's work. The others are taken as after its death."""
 
-# --- queues with several shards: docs/design/shards.md -------------------------------------------------------------
+# --- queues with several shards: docs/design/scale.md --------------------------------------------------------------
 
 FAR_SIGNAL_DELAY_MS = 10
 """Managers of other regions hear of ready messages when no receive has taken them for this long."""
@@ -138,7 +138,7 @@ CONFIRMED_RESULT_BYTES_MIN = 64 * KIB
 CONFIRM_RESULTS_MS = 500
 """Replicas keep a result until a later operation confirms it. For one of this size, a Tick does so after this long."""
 
-# --- long polls: docs/design/long-polls.md -------------------------------------------------------------------------
+# --- long polls: docs/design/scale.md ------------------------------------------------------------------------------
 
 WAIT_GRID_MS_MAX = 256
 WAIT_GRID_SHARE = 32

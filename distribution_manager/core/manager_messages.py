@@ -75,7 +75,7 @@ class View(Value, frozen=True):
     shards_revision: int = 0
     """Of the newest shard record that the sender has read."""
     ends_waits: bool = True
-    """Only release 0.5 reads it. Without it, that release would cut long polls into waits of a second."""
+    """Only managers of version 5 read it. Without it, they would cut long polls into waits of a second."""
 
 
 class ManagerPong(Value, frozen=True, tag=3):

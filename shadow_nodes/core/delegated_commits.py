@@ -1,4 +1,4 @@
-"""Commits the entries that lack only this node's vote, and answers their managers: docs/design/delegated-commits.md.
+"""Commits the entries that lack only this node's vote, and answers their managers: docs/design/replication.md.
 
 Model: a Delegate waits here until its entry is on disk, and a turn has room for its results. In any doubt it is
 dropped, since the owner answers, too.

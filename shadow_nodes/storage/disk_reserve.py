@@ -37,7 +37,7 @@ class Reserve:
 
     @property
     def missing_bytes(self) -> int:
-        """Releases before 0.4 have left a smaller file."""
+        """The file that the store was opened with may be smaller than the reserve."""
         try:
             return 0 if self.held else max(0, self.size_bytes - self._path.stat().st_size)
         except OSError:

@@ -104,7 +104,7 @@ class _CommitHead(msgspec.Struct, array_like=True):
     shards: list[_ShardHead]
     identity: StoreIdentity | None
     adlers: list[int] = []
-    """A second checksum of each new entry: see ``damaged_entry``. Commits of releases before 0.4 have none."""
+    """A second checksum of each new entry: see ``damaged_entry``. A stored commit may have none."""
 
 
 class _Shard:

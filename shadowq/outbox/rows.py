@@ -47,7 +47,10 @@ class Waiting(NamedTuple):
 
 
 def new_id(bits: bytes = b"") -> str:
-    """Return an id of the form ``relaying.ID_PATTERN``, made of 14 bytes, or else of the time and 64 random bits."""
+    """Return an id of the form ``relaying.ID_PATTERN``, made of 14 bytes, or else of the time and 64 random bits.
+
+    Shards keep statuses sorted by id. Random ids touch a page for each task, which about triples the nodes' work.
+    """
     digits = (bits or (time.time_ns() // 1_000_000).to_bytes(6) + os.urandom(8)).hex()
     return f"{digits[:8]}-{digits[8:12]}-8{digits[12:15]}-8{digits[15:18]}-{digits[18:28]}ff"
 

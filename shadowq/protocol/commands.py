@@ -23,7 +23,7 @@ ShardKey = str
 """``<queue id, 16 hex digits>/<shard number>``. Queue ids are never reused, so shard keys are not either."""
 
 ShardState = Literal["open", "closed", "idle"]
-"""See docs/design/shards.md."""
+"""See docs/design/scale.md."""
 
 
 def shard_key(queue_id: int, shard: int) -> ShardKey:
@@ -969,7 +969,7 @@ class Summary(Value, frozen=True):
     lanes: LaneTotals | None = None
     """It is set while the outbox has messages."""
     open_groups: int | None = None
-    """The FIFO groups that had a message for a receive at the last entry. Other queues and release 0.5 give None."""
+    """The FIFO groups that had a message for a receive at the last entry. Other queues and older nodes give None."""
 
     @property
     def runnable(self) -> int:

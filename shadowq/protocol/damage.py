@@ -1,4 +1,4 @@
-"""What nodes tell each other about damaged records, and what stands for a lost message: see docs/design/damage.md."""
+"""What nodes tell each other about damaged records, and what stands for a lost message: see docs/design/storage.md."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """A queue's history: what became of its messages, and how managers and nodes ask a replica for it.
 
 Model: the history is the log that replicas keep after applying it. Commands name messages by key, and some end them
-without naming them. So a replica notes *events* beside each entry. docs/design/history.md has the reasons.
+without naming them. So a replica notes *events* beside each entry. docs/design/storage.md has the reasons.
 Invariant: no event has any part of a message, since outcomes are stored without encryption.
 """
 

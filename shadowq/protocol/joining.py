@@ -25,7 +25,7 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
     has_logs: bool = False
     encrypts: bool | None = None
     shards_version: int = 0
-    """The highest at which one of its shards works. Release 0.5 does not say."""
+    """The highest at which one of its shards works. A node of version 5 does not say."""
 
 
 class Announcement(msgspec.Struct, frozen=True, kw_only=True):

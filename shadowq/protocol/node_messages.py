@@ -3,6 +3,14 @@
 Model: the manager connects and sends Hello; the node answers Welcome or closes the link. Every later message about a
 shard names the shard and the token that it is about. So an answer is never taken for the answer to an older request.
 In these docstrings "you" is the receiver.
+
+    Hello: Welcome, Sightings           Ping: Pong              Pulse: Echo             Confirm: Confirmed
+    Fence: Fenced                       Claim: Fenced or Unsettled                      Retire: Retired
+    Append: Appended, Gap or ClockRefused; later Applied        Learn: Appended         Fetch: Log
+    Delegate: Completed, to the clients' managers               Ask: Answered           Inspect: Inspected
+    ListSources: Sources                ListShards: Shards      TakeIncarnation: Welcome
+
+Requests with a token may get Stale instead, and those that write may get NoRoom or Quarantined.
 """
 
 from __future__ import annotations
@@ -379,7 +387,7 @@ class Welcome(Value, frozen=True, tag=40):
     ``release`` is ShadowQ's version, for people. The node knows the versions from ``version`` to ``newest`` (see
     versions.py). ``shards_version`` is the highest at which a shard in its store works.
     ``age`` and ``written_ms``: see StoreAge. ``former``: what the store was before it was set back. ``seen``: the ages
-    of other nodes' stores that it knows. ``encrypts``: it has a key for its store; None before release 0.6.
+    of other nodes' stores that it knows. ``encrypts``: it has a key for its store; None before version 6.
     The defaults let a manager read the Welcome of any release, so that it can refuse it with a reason.
     """
 

@@ -1,4 +1,4 @@
-"""Log entries of the pre-release, commit a410e06, which came before cluster version 1.
+"""Log entries of the *pre-release*: those in a store of format 1, which precede cluster version 1.
 
 Model: they had no attempt. When their store is migrated, they get ATTEMPT, which no owner draws. Replicas apply such
 entries by the rules of their time (shadow_nodes/core/machine/commands/prerelease.py). Their messages keep their ids,

@@ -1,4 +1,4 @@
-"""What the relay of a database's outbox and a manager exchange, as msgpack. docs/design/outbox.md has the argument.
+"""What the relay of a database's outbox and a manager exchange, as msgpack. docs/design/tasks.md has the argument.
 
 Model: the rows for one destination are a *stream* of batches. Each batch has a random stamp, and names that of the one
 before it. A shard takes a batch only if it has that earlier stamp, and then stores its first rows, or all of them.

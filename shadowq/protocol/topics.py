@@ -1,7 +1,7 @@
 """Topics as all processes know them: their names, and the copy that each subscriber gets.
 
 Model: a topic is a queue whose name begins with TOPIC_PREFIX, which no other queue's name can. It keeps no messages:
-each goes straight to its outbox, once for all its recipients. docs/design/topics.md has the reasons.
+each goes straight to its outbox, once for all its recipients. docs/design/tasks.md has the reasons.
 An envelope is made when a copy leaves the outbox. So it is in no state of the topic, and any release may change it.
 Source: https://docs.aws.amazon.com/sns/latest/dg/sns-message-and-json-formats.html
 """

@@ -18,13 +18,13 @@ from shadowq.protocol.errors import ProtocolError
 OLDEST_DATA = 1
 """The oldest version of checkpoints, backups and etcd's records that can be read. It never rises.
 
-Handshakes name it as the sender's oldest version: release 0.5 refuses one that is above the version of its shards.
+Handshakes name it as the sender's oldest version: a peer may refuse one that is above the version of its shards.
 """
 OLDEST_PEER = 5
 """The version of the last release: the oldest at which a cluster serves, and that a peer may speak."""
 NEWEST = 6
 
-# --- release 0.6 -----------------------------------------------------------------------------------------------------
+# --- version 6 -------------------------------------------------------------------------------------------------------
 
 PAUSED_RETENTION = 6
 """A pause does not count against retention periods (machine/pauses.py, OutboxMessage.paused_ms)."""

@@ -35,7 +35,7 @@ from shadowq.worker.declaration_record import Record, names_in
 SCHEDULE_PREFIX = "Schedule.function-"
 DECLARATIONS_MAX = 10
 GROUP_LIMITS = ("MaxInFlightPerGroup", "MaxRatePerGroup")
-"""Code of release 0.5 declares none of these."""
+"""Older workers declare none of these."""
 LIMITS = ("MaxInFlight", "MaxRate", *GROUP_LIMITS)
 ANSWER_S = 2 * NOTICE_S + 1
 """A worker has the time to answer twice, since another worker's answer may overwrite its first."""
@@ -174,7 +174,7 @@ class Declaration:
         for name, module in self.modules.items():
             if name in ours:
                 record.origins[name] = module, self._hash
-            elif silent is not None and record.history:  # workers of release 0.5 leave no origins
+            elif silent is not None and record.history:  # older workers leave no origins
                 record.origins.setdefault(name, (module, record.history[-1]))
         texts = {
             FUNCTIONS: _listed(self.functions | others) if is_listed else "",

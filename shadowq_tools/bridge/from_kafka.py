@@ -1,4 +1,4 @@
-"""From a topic into a queue. docs/design/kafka.md has the argument.
+"""From a topic into a queue. docs/design/tasks.md has the argument.
 
 Model: each partition is a numbered source, whose position the queue keeps. A position is also the next offset to
 deliver. The record before it is read again: by its stamp the queue notices a partition that was truncated.

@@ -1,4 +1,4 @@
-"""From a queue into a topic. docs/design/kafka.md has the argument.
+"""From a queue into a topic. docs/design/tasks.md has the argument.
 
 Model: each shard offers one batch until it hears that the batch is delivered. One transaction writes the batch's
 records and, as an offset of the shard's consumer group, the batch's fingerprint. The shards take turns.

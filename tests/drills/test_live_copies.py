@@ -211,7 +211,7 @@ def test_copies_that_are_written_over_the_crashed_files(tmp_path: Path) -> None:
 
 @needs_history
 def test_copies_of_the_files_of_the_first_release(tmp_path: Path) -> None:
-    """Written over the originals, a few do open as a state that it never had: see docs/design/backup.md."""
+    """Written over the originals, a few do open as a state that it never had: see unmarked_copies.py."""
 
     def outcome(folder: Path) -> str:
         found = history.outcome(folder)

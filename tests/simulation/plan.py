@@ -46,7 +46,7 @@ LOAD_KINDS = ("drain", "busy")
 RESTORE_KINDS = ("etcd_restore", "etcd_restore", "etcd_down", "watch_gap", "manager_crash", "node_crash", "owner_cut")
 """Replica sets change (HEALING_KINDS), and etcd is restored from a backup that is older than the change."""
 HEALING_KINDS = ("node_gone", "factor")
-"""These have their own random generator. So adding them did not change the other faults of a seed."""
+"""These have their own random generator. So they do not affect the other faults of a seed."""
 DAMAGE_KINDS = ("node_damage", "read_operations")
 """These have their own random generator, too."""
 SINGLE_KINDS = (

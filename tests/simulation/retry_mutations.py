@@ -1,6 +1,6 @@
 """Deliberate faults in the code for clients' retries. See mutations.py.
 
-The first seeds of their profiles find them, except the sixth. That is found by
+Random seeds seldom reach "a shard opens without the bars". It is covered by
 tests/unit/distribution_manager/core/sharding/test_retry_lookup.py.
 """
 

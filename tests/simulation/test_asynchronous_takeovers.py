@@ -128,7 +128,7 @@ def test_a_dead_owner_is_replaced_although_the_candidates_keep_reconnecting():
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [2, 4, 16])
 def test_small_answers_do_not_keep_an_owner_whose_work_stalls(seed):
-    """With these seeds, it takes a second longer without the trial. With others, it takes up to 4.5 s in any case."""
+    """The seeds give a timing in which the trial saves a second. Other timings take up to 4.5 s in any case."""
     limit = Gray("mtu", between(places("a"), places("bc")), amount=1_400)
     world = GrayWorld(limit, body_bytes=2_000, seed=seed, held_s=7, think_us=400 * MS, **ASYNCHRONOUS | FAR)
     assert world.run().violations == []

@@ -98,7 +98,7 @@ def test_small_messages_are_served_as_ever_if_all_links_drop_large_packets():
 
 @pytest.mark.slow
 def test_links_that_fail_their_proofs_are_used_if_there_are_no_others():
-    """P10 does not cover the first seconds. With seed 1, two calls at a manager that is still without links fail."""
+    """P10 does not cover the first seconds: calls at a manager that is still without links may fail."""
 
     def reset(run):
         for connection in list(run.network.connections.values()):

@@ -246,7 +246,7 @@ def test_acknowledgements_that_wait_behind_a_flood_cause_no_lag():
     [(1, 30_000, "a", "b"), (8, 30_000, "a", "b"), (30, 100_000, "ab", "ab")],
 )
 def test_it_catches_up_while_its_region_consumes(queues, size, producers, consumers):
-    """The seed matters: with eight queues, the receives' goodput is between 0.3 and 0.7."""
+    """The seed is fixed, because the receives' goodput with eight queues depends on the timing (0.3 to 0.7)."""
     world, per_s = LoadedWorld(Capacities(link=RATE), queues, seed=3), RATE / size
     sends = [world.produce(region, list(range(queues)), size, 2 * per_s / len(producers), 70) for region in producers]
     receives = [world.consume(region, one, max(1, 8 // queues), 70)[0] for region in consumers for one in range(queues)]

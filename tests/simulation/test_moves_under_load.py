@@ -59,7 +59,7 @@ def test_a_queue_moves_to_its_clients_behind_a_saturated_link(is_manual):
 @pytest.mark.parametrize("region", ["b", "c"])
 @pytest.mark.parametrize("link", [2.5e6, 12.5e6])
 def test_no_huge_send_fails_in_a_move(link, region, seed):
-    """The seed matters: on the thin link from b, the queue does not move in about two of five runs."""
+    """The seeds are fixed: on the thin link from b, it depends on the timing whether the queue moves at all."""
     world = LoadedWorld(Capacities(link=link), seed=seed)
     sends = flood(world, region, 1_000_000, 20)
     promote(world, 10)

@@ -42,7 +42,7 @@ def test_many_queues_are_taken_over_as_quickly(outage: str, queues: int) -> None
 @pytest.mark.parametrize(("minutes", "takeovers_max"), [(1, 0), pytest.param(10, 1, marks=pytest.mark.long)])
 @pytest.mark.slow
 def test_a_little_loss_on_all_links_seldom_moves_an_owner(minutes: int, takeovers_max: int) -> None:
-    """Here each loss costs a retransmission timeout. The seed matters: 1 and 3 have two takeovers in ten minutes.
+    """Here each loss costs a retransmission timeout. The seed is fixed: other timings can exceed the bound.
 
     ``python -m benchmarks.failover --price`` counts takeovers over real TCP.
     """

@@ -213,7 +213,7 @@ def test_idle_long_polls_do_not_spin_through_the_log_while_delayed_messages_beco
 @pytest.mark.parametrize(("dark", "clients", "trip_ms"), [("a", "bc", 40), ("a", "b", None), ("b", "a", None)])
 @pytest.mark.parametrize("size", [20_000, 250_000])
 def test_a_region_goes_dark_at_four_fifths_of_the_capacity(dark, clients, trip_ms, size):
-    """The seed matters: with small bodies from b, the backlog has not quite drained in about half of the runs."""
+    """The seed is fixed: with small bodies from b, it depends on the timing whether the backlog drains in time."""
     world = LoadedWorld(Capacities(link=12.5e6), 1, trip_ms, seed=7)
     sends = [world.produce(region, [0], size, 10e6 / size / len(clients), 15) for region in clients]
     world.run_until(6)

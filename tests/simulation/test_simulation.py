@@ -1,4 +1,4 @@
-"""Runs the first seeds of each profile, and the plans that once failed. One seed always gives one trace."""
+"""Runs the first seeds of each profile, and the plans in kept_failures/. One seed always gives one trace."""
 
 from __future__ import annotations
 

@@ -118,7 +118,7 @@ class Nodes:
         """A cluster without nodes and managers is new, and works at the newest version (core/upgrade.py).
 
         If a configured node, or one at ``addresses``, has logs, only etcd is new: then the version is that of the logs.
-        This must precede each record of a node or a manager. Or the cluster would look like one of release 0.1.
+        This must precede each record of a node or a manager. Or the cluster would seem to work at version 1.
         """
         etcd = self._coordination
         if self._core.upgrade.version < OLDEST_PEER and await etcd.get(CLUSTER_VERSION_KEY) is None:

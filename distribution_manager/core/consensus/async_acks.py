@@ -2,7 +2,13 @@
 
 Model: all is decided when an entry is made. If its sends may be acknowledged early, the entry names its *first node*.
 It is *ahead* until it is committed. Other entries are answered as in any queue.
-Invariants: A1 to A5 in docs/design/asynchronous-queues.md.
+Invariants (docs/design/replication.md has the argument):
+- An acknowledged send is committed, or on disk at its entry's first node. During a change, both sets have that node.
+- The shard never rejects a send that was ahead: it is no retry, an applied state accepts all sends, and no Configure or
+Seal has followed that state.
+- Entries are ahead by at most AHEAD_MS_MAX and AHEAD_MESSAGES_MAX. Counts and empty receives wait for their commit.
+- A handoff is offered only when no entry is ahead. The owner then names no first node for HANDOFF_PAUSE_MS. That pause
+has to end, because an owner is not told when its offer is lost, and a new epoch would need etcd.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Lets the replica beside a client's manager complete the commit of its operation: docs/design/delegated-commits.md.
+"""Lets the replica beside a client's manager complete the commit of its operation: docs/design/replication.md.
 
 Model: a request that names such a replica waits here until that replica's vote is all that its entry lacks.
 A receive with a large result also waits for a replica that is a little behind: its link should carry the bodies once.

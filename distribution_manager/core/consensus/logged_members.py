@@ -3,7 +3,7 @@
 Model: the first entry of every epoch, and one after every change, holds the set that was in etcd then. If the record in
 etcd is older than the set in the log, etcd was restored, and the record is corrected.
 Invariant, together with membership_changes.py and takeover.py: every quorum of a set that etcd may name has a log that
-holds that set or a later one. The proof is in docs/design/.
+holds that set or a later one. The proof is in docs/design/recovery.md.
 Source: Ongaro & Ousterhout 2014, section 6 (a server uses the latest configuration in its log).
 """
 

@@ -1,4 +1,4 @@
-"""Measures this manager's links to nodes and managers, and judges them. docs/design/link-health.md has the reasons.
+"""Measures this manager's links to nodes and managers, and judges them. docs/design/takeovers.md has the reasons.
 
 - What is known: links.py (``env.links``: who is linked, distances, timeouts), link.py (one link), link_events.py.
 - How it is measured: heartbeats.py sends pings and pulses, link_probe.py times the answers of one peer, and

@@ -1,4 +1,4 @@
-"""Decides whether a call runs, waits or is refused: see docs/design/overload.md.
+"""Decides whether a call runs, waits or is refused: see docs/design/scale.md.
 
 Model: each scarce resource has a fair queue. While it has room and nothing waits for it, its calls run without coming
 here. Any other call runs if its flow has nothing waiting and it fits the resource's reserve. Otherwise it waits. It is

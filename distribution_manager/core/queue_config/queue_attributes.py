@@ -257,7 +257,7 @@ def settings_of(metadata: QueueMetadata, shard: ShardKey = "", cluster_version: 
 def configure_commands(metadata: QueueMetadata, cluster_version: int) -> dict[ShardKey, Configure]:
     """Returns the command that puts a change in force, for each shard that may hold messages.
 
-    It has the queue's record, so that older settings cannot undo it: see "Pauses" in docs/design/operations.md.
+    It has the queue's record, so that older settings cannot undo it: see "Pauses" in docs/design/replication.md.
     """
     return {
         shard: Configure(settings_of(metadata, shard, cluster_version), record_for_log(metadata, shard))

@@ -1,6 +1,6 @@
 """What a queue's record says about its shards: their number, size and acknowledgement, and which takes a group.
 
-docs/design/shards.md has the model.
+docs/design/scale.md has the model.
 Invariant: a group's shard never changes while the queue exists.
 """
 

@@ -7,7 +7,7 @@ missing, no single etcd can have answered. The side of lower rank then isolates 
 links.
 Invariants: of two managers that hear a common node and are served by different etcds, one stops admitting clients.
 Only that proof isolates a manager, never a timeout or its cache, and only in favour of one that served during the
-proof. The isolation outlasts the other side's silence. docs/design/restored-etcd.md has the argument.
+proof. The isolation outlasts the other side's silence. docs/design/recovery.md has the argument.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Which replica may answer a forwarded operation: docs/design/delegated-commits.md.
+"""Which replica may answer a forwarded operation: docs/design/replication.md.
 
 It is that of this region, unless the owner has named a substitute for receives.
 The choice affects speed, never safety.

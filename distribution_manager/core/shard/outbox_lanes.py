@@ -2,6 +2,7 @@
 
 Model: each target has a lane, with one delivery under way at most. The owner remembers how far each lane is delivered,
 and reads on from there. So the next delivery does not wait for the Settle, and one Settle serves many deliveries.
+Several deliveries under way would lower a busy topic's latency, but copies would not share entries, and cost more CPU.
 Invariant: a delivery begins with the first message of its lane that the target is not known to have. So whichever
 attempts arrive, in whichever order, the target skips none. Messages for a missing target count only once their Settle
 is committed: the next owner may lack it, and find that the queue exists again.

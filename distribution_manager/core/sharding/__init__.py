@@ -1,1 +1,1 @@
-"""Queues with several shards: where sends and receives go, and how shards come and go. See docs/design/shards.md."""
+"""Queues with several shards: where sends and receives go, and how shards come and go. See docs/design/scale.md."""

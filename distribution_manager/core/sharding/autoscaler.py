@@ -2,6 +2,7 @@
 
 Model: a *round* asks all shards of a queue for their summaries, and then takes one step (scaling_policy.py). Only the
 queue's record says how far a change has come, so the next owner goes on with it.
+Two histories of a restored etcd may give one version to different layouts, so rounds compare all logs with the record.
 Invariant: nothing is written unless the home shard's log has the present layout, and etcd still has the record with
 which the round began.
 """

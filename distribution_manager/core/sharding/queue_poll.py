@@ -2,6 +2,8 @@
 
 Model: with one shard, the receive waits at its owner (routing/receive_call.py). With several, it waits at this manager
 (receive_dispatcher.py), and visits shards that have messages. It goes over to that if it hears of more shards.
+A receive with an attempt id first asks every shard to repeat that attempt. A home shard for the id would save those
+entries, but would have to commit its choice before each receive.
 Invariant: it takes new messages from one shard at a time, and ends with the first that it gets.
 """
 

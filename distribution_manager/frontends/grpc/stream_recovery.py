@@ -1,7 +1,9 @@
 """Which receives of a worker's failed stream may have tasks that it has not got. No I/O.
 
 Model: a stream's id and a receive's number (flow_control.py) make an invocation id. A recall is a retry of that
-receive. docs/design/workers.md has why the search may end where it does.
+receive. An empty receive frees its number again, so the search is short however long the stream was idle. It ends after
+one number more than the worker had asked for tasks, or after RECEIVES_MAX without tasks, since no more run at once. If
+a recall fails after some of its tasks are done, the next may end too early. The rest return when their leases end.
 """
 
 from __future__ import annotations

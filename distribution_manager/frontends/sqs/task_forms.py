@@ -6,7 +6,7 @@
     AttributeNames  Status.<reference>        GetQueueAttributes tells a message's status
 
 A reference is a message id, a name, or a name, a space and a group id.
-Invariant: ``fail:`` never drops a message. A queue without a RedrivePolicy refuses it, and so does release 0.5.
+Invariant: ``fail:`` never drops a message. A queue without a RedrivePolicy refuses it, as do managers of version 5.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Finds damaged records, and repairs them from other nodes: see docs/design/damage.md."""
+"""Finds damaged records, and repairs them from other nodes: see docs/design/storage.md."""

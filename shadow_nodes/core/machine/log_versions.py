@@ -1,4 +1,4 @@
-"""The versions 2 to 5, at which the rules for applying a log changed. Version 1 is release 0.1.
+"""The versions 2 to 5, at which the rules for applying a log changed.
 
 Model: logs and backups are replayed under the rules of their time, and each new shard begins at version 1. Its owner
 raises it with an Upgrade entry before any other command. The features of the newest version, which managers know too,
@@ -6,7 +6,7 @@ are in shadowq/protocol/versions.py.
 Invariant: a released rule never changes. tests/recorded_logs/ checks that.
 """
 
-# --- release 0.2 -----------------------------------------------------------------------------------------------------
+# --- version 2 -------------------------------------------------------------------------------------------------------
 
 LOGGED_QUEUE_RECORDS = 2
 """A shard's log has its queue's record."""
@@ -37,7 +37,7 @@ LATE_VISIBILITY_CHANGES = 2
 WIDER_DIGESTS = 2
 """A digest covers the state that this version adds."""
 
-# --- release 0.3 -----------------------------------------------------------------------------------------------------
+# --- version 3 -------------------------------------------------------------------------------------------------------
 
 CLIENT_RETRIES = 3
 """Retries of sends and receives are recognised (Attempted, Recall, Bars)."""
@@ -59,7 +59,7 @@ dependencies has failed."""
 CANCEL_RUNNING = 3
 """Tasks in flight can be cancelled (Cancel.running)."""
 
-# --- release 0.4 -----------------------------------------------------------------------------------------------------
+# --- version 4 -------------------------------------------------------------------------------------------------------
 
 CALLS_RUN_ONCE = 4
 """Unnumbered attempts are looked up (UNNUMBERED), and so are batches with invalid entries (Attempted.skipped), changes
@@ -71,7 +71,7 @@ LOANS = 4
 LOST_MESSAGES = 4
 """A content that is damaged on every replica gets a stand-in, which nobody receives (damage.py)."""
 
-# --- release 0.5 -----------------------------------------------------------------------------------------------------
+# --- version 5 -------------------------------------------------------------------------------------------------------
 
 RESUMED_WORKFLOWS = 5
 """A redriven task keeps its id and its dependencies (tasks/dependencies.py). A status is kept while its dead letter, or

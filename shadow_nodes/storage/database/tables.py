@@ -39,7 +39,7 @@ IN_PIECES = -1 << 32
 IN_PACK = 2 << 32
 """The same for a Pack."""
 ANY_KIND = -1
-"""Rows that release 0.1 has written are counted under this kind: it knew only their sum."""
+"""Rows are counted under this kind if their store has recorded only the sum of all kinds."""
 DAMAGE_KIND = 127
 """A space gets a DAMAGED row of this kind when a write passes over a damaged row, and may have deleted it. So its rows
 never pass for complete again."""
@@ -139,7 +139,7 @@ class StoredShard(msgspec.Struct, array_like=True, frozen=True):
     packed_to: dict[int, int] = {}
     """By kind: no pack has a greater key. Other kinds have no packs."""
     epochs: list[Position] | None = None
-    """The first position of each token in a separate log. None from releases before 0.4."""
+    """The first position of each token in a separate log. None if the store has not recorded them."""
 
     def row_counts(self) -> dict[int, int]:
         return {ANY_KIND: self.rows} if self.rows_by_kind is None else self.rows_by_kind

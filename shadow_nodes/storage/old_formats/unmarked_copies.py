@@ -1,4 +1,4 @@
-"""Tells live copies of release 0.1's files, which renews none of the marks that copied_data_detector.py goes by.
+"""Detects live copies of a store of format 2, which may lack the marks that copied_data_detector.py goes by.
 
 Model: a copy of its files into another directory shows by the times of their creation. A copy over the originals does
 not, nor one on a file system without these times. So its store is read completely before it is used.

@@ -1,4 +1,4 @@
-"""PostgreSQL as a node's store: docs/design/postgresql.md.
+"""PostgreSQL as a node's store: docs/design/storage.md.
 
 Only ``location.py`` and ``mark.py`` can be imported without psycopg, which is an extra.
 """

@@ -3,7 +3,8 @@
 Model: a database may lack acknowledged writes: it was restored, or a standby took over. That is certain if it has fewer
 transactions than the mark says. It is possible if its timeline has changed while no node process was there to check.
 Invariant: in both cases the store takes a new incarnation before anybody hears of it. It keeps its data, and the other
-nodes fill it again: see "Disks that were set back" in docs/design/time-and-disks.md.
+nodes fill it again: see "Rolled-back disks" in docs/design/storage.md. A running node keeps its incarnation on a new
+timeline, since its guard proves that nothing is missing. Otherwise routine failovers in two regions would block queues.
 """
 
 from __future__ import annotations

@@ -56,7 +56,7 @@ class Call(msgspec.Struct, frozen=True):
 class Outcome(msgspec.Struct, frozen=True):
     """``error``: the path of the exception's class, or "" after a success.
 
-    ``lost``: why a success has no value. Only workers of release 0.5 store that.
+    ``lost``: why a success has no value. It is only read here: older workers store it.
     """
 
     finished: float

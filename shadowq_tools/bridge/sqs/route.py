@@ -1,7 +1,9 @@
-"""A route from one queue into the first healthy of its targets. docs/design/sqs-bridge.md has the argument.
+"""A route from one queue into the first healthy of its targets. docs/design/tasks.md has the argument.
 
 Model: a route is some consumers of its source, the *pollers*, each with a thread. A poller receives, sends and deletes.
 Bridges share nothing but their queues, so a poller of another process is like one of this.
+A message's key is a hash of its source and its id there. A standard queue of ShadowQ gets every send as a retry of the
+call with that key, even the first delivery, because SQS may hand out two copies with a receive count of 1.
 Invariants: a message is deleted only after a target has stored it. No send begins after its visibility timeout,
 or before the earlier messages of its FIFO group are stored.
 """

@@ -1,4 +1,4 @@
-"""Checks each layout that etcd gets against the logs: S2 and S3 of docs/design/shards.md. Counts the steps."""
+"""Checks each layout that etcd gets against the logs: S2 and S3 of docs/design/scale.md. Counts the steps."""
 
 from __future__ import annotations
 

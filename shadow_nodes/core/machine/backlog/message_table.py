@@ -63,7 +63,7 @@ class MessageTable:
     held_bytes: int = 0
     """The sum of ``size_bytes`` over all messages: in the window, in the tail, or tasks."""
     counts_bytes: bool = False
-    """Since version 2. A replica that release 0.1 has saved would not know the sizes of earlier messages."""
+    """Since version 2. A replica that was saved at version 1 would not know the sizes of earlier messages."""
     _read_ahead_below: int = field(default_factory=lambda: READ_AHEAD_BELOW_BYTES)  # tests scale it
     checkpoint_key: int = 1
     _new: dict[int, Content] = field(default_factory=dict)

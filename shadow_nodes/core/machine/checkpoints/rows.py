@@ -198,7 +198,7 @@ Page = list[tuple[int, MessageRow]]
 class KeptReceived(Value, frozen=True):
     """A message in the result of a receive. ``whole`` None: the message still exists, and its row has the rest.
 
-    ``sent_ms``: as the result says; 0 in rows that release 0.1 has written: as the message's row says.
+    ``sent_ms``: as the result says; 0 in rows that lack the field: as the message's row says.
     ``stored_bytes``, since version 3: the task still exists. ``whole`` lacks its content, which has this size.
     """
 

@@ -1,4 +1,4 @@
-"""Commands of bridges, which carry messages between a queue and another system. docs/design/kafka.md has the argument.
+"""Commands of bridges, which carry messages between a queue and another system. docs/design/tasks.md has the argument.
 
 Model: a bridge is a sender whose messages have numbers, like dead letters. And it is a consumer whose messages wait in
 the outbox, as a batch, until it says that they are delivered.

@@ -2,6 +2,8 @@
 
 Invariants: a batch is taken once, and only directly after the batch before it. The source's position then says which
 of its rows are stored. A row whose id the shard still knows adds nothing.
+A source's first batch stores no row. Otherwise a relay that had been frozen since then could store its rows in a queue
+that was created again.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Deliveries that the owner has kept from their consumers because of damage: see docs/design/damage.md.
+"""Deliveries that the owner has kept from their consumers because of damage: see docs/design/storage.md.
 
 Invariant: only the log says that a message is lost. Its row may get a stand-in at any time, also before a replay.
 """

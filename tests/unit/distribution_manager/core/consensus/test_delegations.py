@@ -1,4 +1,4 @@
-"""One round trip from any region, and each step of the argument in docs/design/delegated-commits.md.
+"""One round trip from any region, and each step of the argument in docs/design/replication.md.
 
 m1 owns the shard, beside node a. m2 is beside node b.
 """

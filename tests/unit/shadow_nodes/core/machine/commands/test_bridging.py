@@ -1,4 +1,4 @@
-"""The queue's half of the argument in docs/design/kafka.md."""
+"""The queue's half of the argument in docs/design/tasks.md."""
 
 from __future__ import annotations
 
