@@ -48,7 +48,7 @@ def _upgrade_from_0_4(desk: Desk) -> None:
     said = desk.run(five_years_ago(upgrade.replace("--package", "--no-backups --package")), status=1).stderr
     assert "q1.example.org: the check failed: the cluster runs at version 4" in said
     assert desk.processes() == running
-    desk.run(*PAGE["Upgrade from before 0.5"])
+    desk.run(*blocks_of("upgrading.md")["Upgrade from an older release"])
     assert desk.releases() == [VERSION] * 6
     assert desk.json("upgrade")["version"] == 5
     desk.run(finish)

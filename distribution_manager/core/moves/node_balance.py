@@ -1,4 +1,4 @@
-"""Spreads replicas over the nodes of each region. docs/joining.md has the rules for operators.
+"""Spreads replicas over the nodes of each region. docs/joining.md describes it for operators.
 
 Model: every manager notes for how long two fit nodes of a region have had a gap (node_imbalance.py). Once it has
 lasted, the manager looks for shards of its own that would narrow it. If it finds some, it takes the cluster's one slot
