@@ -1,4 +1,4 @@
-"""The back-test: how wrong each forecast is, on real histories and on made-up ones. docs/forecast.md has the tables.
+"""The back-test: how wrong each forecast is, on real and made-up histories. tools/forecast/README.md has the tables.
 
     make bench-forecast [ARGS=seed]
 

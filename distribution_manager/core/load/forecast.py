@@ -9,7 +9,7 @@ Invariant: no forecast is below 0. A forecast needs no history, and can deal wit
 Sources: Hyndman & Athanasopoulos, "Forecasting: principles and practice", 3rd ed., sections 8.2 and 8.3 (exponential
 smoothing with trend and additive season, after Holt 1957 and Winters 1960) and 5.10 (choosing a method by the errors of
 its earlier forecasts); Gardner & McKenzie, "Forecasting trends in time series" (1985), for the damping.
-docs/forecast.md has the errors for loads of several shapes.
+tools/forecast/README.md has the errors for loads of several shapes.
 """
 
 from __future__ import annotations
