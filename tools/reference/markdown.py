@@ -8,6 +8,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 _CODE_OR_MARKUP = re.compile(r"``?([^`]+)``?|((?<![\w-])--[a-z][\w=-]*)|[\\*<\[$~]|(?<!\w)_")
+_PAGE = re.compile(r"(?<![`\w/])docs/([\w/-]+\.md(?:#[\w-]+)?)")
 
 
 def page(name: str, title: str, blocks: Iterable[str]) -> dict[str, str]:
@@ -21,14 +22,19 @@ def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "\n".join([lines[0], "| --- " * len(head) + "|", *lines[1:]]) if lines[1:] else ""
 
 
+def bullets(items: Iterable[tuple[str, str]]) -> str:
+    """A list of terms, each with its description if it has one."""
+    return "\n".join(f"- {code(term)}: {text}" if text else f"- {code(term)}" for term, text in items)
+
+
 def code(*values: object) -> str:
     return ", ".join(f"`{value}`" for value in values)
 
 
 def prose(text: str) -> str:
-    """Plain text as one line of Markdown. Options and what is in backticks become code; nothing else is markup."""
+    """Plain text as one line of Markdown. Options and what is in backticks become code, and pages links."""
 
     def replace(found: re.Match[str]) -> str:
         return code(found[1] or found[2]) if found.lastindex else f"\\{found[0]}"
 
-    return _CODE_OR_MARKUP.sub(replace, " ".join(text.split()))
+    return _PAGE.sub(r"[\1](../\1)", _CODE_OR_MARKUP.sub(replace, " ".join(text.split())))

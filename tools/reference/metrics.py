@@ -30,8 +30,8 @@ INTRODUCTION = f"""\
 Prometheus scrapes `/metrics` at a manager's `--link-listen`, a node's `--listen` and a bridge's `--metrics` address.
 Each also exports the standard `process_*` metrics. [Alerts](../alerts.md) has a scrape config, rules and dashboards.
 
-To limit cardinality, a manager exports each `shadowq_queue_*` metric for at most {QUEUES_SHOWN_MAX:,} queues. Series of
-shard 0 have no `shard` label."""
+A metric's labels stand in braces after its name. To limit cardinality, a manager exports each `shadowq_queue_*` metric
+for at most {QUEUES_SHOWN_MAX:,} queues. The series of shard 0 have no `shard` label."""
 
 
 class Metric(NamedTuple):
@@ -42,11 +42,20 @@ class Metric(NamedTuple):
 
 
 def pages() -> dict[str, str]:
+    found = {process: metrics_of(process) for process in PACKAGES}
+    both = [one for one in found["manager"] if one in found["node"]]
+    sections = {"Managers and nodes": both} | {
+        f"{process.title()} metrics": [one for one in metrics if one not in both] for process, metrics in found.items()
+    }
     blocks = [INTRODUCTION]
-    for process in PACKAGES:
-        rows = [(code(one.name), one.type, code(*one.labels), prose(one.help)) for one in metrics_of(process)]
-        blocks += [f"## {process.title()} metrics", table(("metric", "type", "labels", "description"), rows)]
+    for title, metrics in sections.items():
+        rows = [(code(_selector(one)), one.type, prose(one.help)) for one in metrics]
+        blocks += [f"## {title}", table(("metric", "type", "description"), rows)]
     return page("metrics", "Metrics", blocks)
+
+
+def _selector(metric: Metric) -> str:
+    return f"{metric.name}{{{', '.join(metric.labels)}}}" if metric.labels else metric.name
 
 
 def metrics_of(process: str) -> list[Metric]:

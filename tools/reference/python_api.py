@@ -14,7 +14,7 @@ from itertools import pairwise
 from operator import attrgetter
 
 import shadowq.outbox
-from tools.reference.markdown import ROOT, page, prose
+from tools.reference.markdown import ROOT, bullets, code, page, prose
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -30,10 +30,13 @@ SECTIONS = {
     "Administration": ["shadowq.client.admin.AdminClient", "shadowq.client.admin.ClusterError"],
 }
 INTRODUCTION = """\
-Each heading is an import path. For examples, see [Functions](../functions.md), [Workers](../workers.md),
+Each heading is an import path. A class is shown with the arguments of its constructor, and followed by its attributes
+and methods. A signature without a return type returns `None`.
+
+For examples, see [Functions](../functions.md), [Workers](../workers.md),
 [Outbox](../outbox.md) and [Testing](../dev.md). [Celery](../celery.md) and [Django](../django.md) are used
 through their own APIs."""
-PROTOCOLS = frozenset({"__init__", "__call__", "__await__", "__enter__", "__aenter__", "__iter__", "__aiter__"})
+PROTOCOLS = frozenset({"__call__", "__await__", "__enter__", "__aenter__", "__iter__", "__aiter__"})
 """The special methods that are shown."""
 LINE_CHARACTERS_MAX = 88
 
@@ -72,52 +75,71 @@ def _describe(module: str, node: ast.stmt) -> Iterator[str]:
     if isinstance(node, ast.ClassDef):
         yield from _class(module, node)
     elif isinstance(node, Function):
-        yield _python(_signature(module, node))
+        yield _python(_decorators(node) + _wrapped(*_signature(module, node, f"def {node.name}")))
         yield from _docstring(node)
     else:
         yield _python(ast.unparse(node))
 
 
 def _class(module: str, node: ast.ClassDef) -> Iterator[str]:
-    bases = f"({', '.join(map(ast.unparse, [*node.bases, *node.keywords]))})" if node.bases else ""
-    yield _python(f"{_decorators(node)}class {node.name}{bases}")
-    yield from _docstring(node)
-    attributes = "\n".join(_attributes(node))
-    yield attributes and f"Attributes:\n\n{attributes}"
     methods = {one.name: one for one in node.body if isinstance(one, Function) and ".setter" not in _decorators(one)}
-    for name, method in methods.items():
-        if name in PROTOCOLS or not name.startswith("_"):
-            yield f"#### `{node.name}.{name}`"
-            yield from _describe(module, method)
+    bases = f"({', '.join(map(ast.unparse, [*node.bases, *node.keywords]))})" if node.bases else ""
+    lines = [f"{_decorators(node)}class {node.name}{bases}"]
+    if init := methods.get("__init__"):
+        head, parameters, _ = _signature(module, init, node.name)
+        lines = lines * bool(node.bases or node.decorator_list) + [_wrapped(head, parameters, ")")]
+    yield _python("\n".join(lines))
+    yield from _docstring(node)
+    yield from _docstring(init) if init else ()
+    attributes = dict(_attributes(node))
+    if plain := [name for name, text in attributes.items() if not text]:
+        yield f"Attributes: {code(*plain)}."
+    shown = [method for name, method in methods.items() if name in PROTOCOLS or not name.startswith("_")]
+    described = [(name, text) for name, text in attributes.items() if text]
+    yield bullets([*described, *((_method(module, one), " ".join(_docstring(one))) for one in shown)])
 
 
-def _attributes(node: ast.ClassDef) -> Iterator[str]:
+def _method(module: str, node: Function) -> str:
+    """On one line. A property looks like an attribute."""
+    if (decorators := _decorators(node)).endswith("property\n") and node.returns:
+        return f"{node.name}: {ast.unparse(node.returns)}"
+    head, parameters, tail = _signature(module, node, node.name)
+    return decorators.replace("\n", " ") + head + ", ".join(parameters) + tail
+
+
+def _attributes(node: ast.ClassDef) -> Iterator[tuple[str, str]]:
     """Public fields, and what ``__init__`` assigns to ``self``. A string after one describes it."""
     init = [line for one in node.body if isinstance(one, Function) and one.name == "__init__" for line in one.body]
     for line, after in pairwise([*node.body, ast.Pass(), *init, ast.Pass()]):
         match line:
             case ast.AnnAssign(ast.Name()) if line not in init:
-                names = [ast.unparse(line)]
+                names = [ast.unparse(line).partition(" = field(")[0]]
             case ast.AnnAssign(target) | ast.Assign([target]):
                 names = re.findall(r"\bself\.(\w+)", ast.unparse(target))
             case _:
                 continue
         text = ast.get_docstring(ast.Module([after], [])) or ""
-        yield from (f"- `{name}` {prose(text)}".rstrip() for name in names if not name.startswith("_"))
+        yield from ((name, prose(text)) for name in names if not name.startswith("_"))
 
 
-def _signature(module: str, node: Function) -> str:
+def _signature(module: str, node: Function, name: str) -> tuple[str, list[str], str]:
+    """What stands before the parameters, those without ``self``, and what stands after them."""
+
     def value(default: re.Match[str]) -> str:
         constant = attrgetter(default[0])(import_module(module))
         return repr(constant) if type(constant) in (int, float, str) else default[0]
 
-    head = f"{'async ' * isinstance(node, ast.AsyncFunctionDef)}def {node.name}("
-    tail = f") -> {ast.unparse(node.returns)}" if node.returns else ")"
+    head = f"{'async ' * isinstance(node, ast.AsyncFunctionDef)}{name}("
+    tail = f") -> {ast.unparse(node.returns)}" if node.returns and ast.unparse(node.returns) != "None" else ")"
     parameters = [re.sub(r"(?<= = )(\w+\.)?[A-Z_]+$", value, one) for one in _parameters(node.args)]
+    if parameters[:1] in (["self"], ["cls"]):
+        parameters = parameters[2:] if parameters[1:2] == ["/"] else parameters[1:]
+    return head, parameters, tail
+
+
+def _wrapped(head: str, parameters: list[str], tail: str) -> str:
     text = head + ", ".join(parameters) + tail
-    if len(text) > LINE_CHARACTERS_MAX:
-        text = "\n".join([head, *(f"    {one}," for one in parameters), tail])
-    return _decorators(node) + text
+    return text if len(text) <= LINE_CHARACTERS_MAX else "\n".join([head, *(f"    {one}," for one in parameters), tail])
 
 
 def _parameters(given: ast.arguments) -> Iterator[str]:

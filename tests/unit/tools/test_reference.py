@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
-from tools.reference import metrics, queue_attributes
+from tools.reference import commands, metrics, queue_attributes
 from tools.reference.__main__ import pages
-from tools.reference.markdown import ROOT, prose, table
+from tools.reference.markdown import ROOT, bullets, prose, table
+from tools.reference.settings import PROCESSES
 
 
 @pytest.mark.medium
@@ -35,3 +38,20 @@ def test_a_metric_gets_the_help_text_that_was_assigned_last() -> None:
 def test_help_text_is_not_taken_for_markup() -> None:
     row = table(["head"], [[prose("a|b <name> _srv._tcp *\n--dry-run ``x*``")]]).splitlines()[-1]
     assert row == r"| a\|b \<name> \_srv.\_tcp \* `--dry-run` `x*` |"
+
+
+def test_a_page_that_a_help_text_names_becomes_a_link() -> None:
+    assert prose("See docs/limits.md#tasks.") == "See [limits.md#tasks](../limits.md#tasks)."
+
+
+@pytest.mark.medium
+def test_every_option_of_a_command_is_in_its_section_or_in_a_set_that_it_names() -> None:
+    (text,) = commands.pages().values()
+    sections = dict(part.split("\n", 1) for part in text.split("\n### ")[1:])
+    for name, parser in commands._commands():
+        if name not in PROCESSES and not commands._subcommands(parser):
+            section = sections[" ".join(name.split()[:2])]
+            usage = next(line for line in section.splitlines() if re.match(f"`{name}[ `]", line))
+            described = section + "".join(sections[title] for title in commands.SHARED if f"[{title}]" in usage)
+            for form, help_text in commands._options(parser).items():
+                assert form == "--json" or bullets([(form, help_text)]) in described, (name, form)
