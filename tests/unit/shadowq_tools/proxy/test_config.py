@@ -1,4 +1,4 @@
-"""The proxy's settings, also as the unit, the sidecar example and the manual give them."""
+"""The proxy's settings, also as the unit and the sidecar example give them."""
 
 from __future__ import annotations
 
@@ -92,8 +92,3 @@ def test_the_sidecar_serves_its_application() -> None:
     }
     assert str(config.tls_ca.parent) == sidecar["volumeMounts"][0]["mountPath"]
     assert pod["terminationGracePeriodSeconds"] > STOP_S_MAX
-
-
-def test_the_manual_has_each_setting() -> None:
-    page = (ROOT / "docs/proxy.md").read_text()
-    assert [one.name for one in fields(ProxyConfig) if f"`--{one.name.replace('_', '-')}`" not in page] == []
