@@ -16,6 +16,8 @@ FOREIGN = frozenset(
     {
         "_pb2.py",
         "file.py",
+        "greetings.py",
+        "hello.py",
         "manage.py",
         "nightly_reports.py",
         "orders.py",
@@ -28,7 +30,6 @@ FOREIGN = frozenset(
         "billing.py",
         "test_billing.py",
         "test_backend.py",
-        "test_brokers.py",
         "test_orders.py",
         "test_sqs.py",
     }
