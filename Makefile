@@ -242,6 +242,7 @@ bench-smoke: $(BENCH_READY) ## only check that the benchmarks run; part of CI
 		--out build/fleet-smoke --or-skip
 	$(BENCH_BIN)/python -m benchmarks.instructions --smoke
 	$(BENCH_BIN)/python -m benchmarks.topics --latency-rates 4 --cpu-rates 4 --rounds 1 --seconds 1 --or-skip
+	$(BENCH_BIN)/python -m benchmarks.features --smoke
 
 bench-failover: $(BENCH_READY) ## worst latency when a region fails, against NATS and RabbitMQ; needs root (ARGS=--help)
 	@$(INSTALL) ip npm
@@ -253,6 +254,9 @@ bench-failover: $(BENCH_READY) ## worst latency when a region fails, against NAT
 bench-fleet: $(BENCH_READY) ## many queues and waiting consumers, against 0.5.0, NATS and RabbitMQ; needs root (ARGS=--help)
 	@$(INSTALL) ip
 	$(BENCH_BIN)/python -m benchmarks.fleet $(ARGS)
+
+bench-features: $(READY) postgresql ## each feature through each interface, at two sizes (ARGS="redrive* --against COMMIT")
+	$(BIN)/python -m benchmarks.features $(ARGS)
 
 bench-instructions: $(BENCH_READY) ## instructions per message of managers and nodes; 6 minutes (ARGS="--against COMMIT")
 	@$(INSTALL) cc valgrind

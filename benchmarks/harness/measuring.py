@@ -9,10 +9,13 @@ import sys
 import sysconfig
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-from shadowq_tools.local_cluster.cluster import LocalCluster
+if TYPE_CHECKING:  # the library of an earlier release may be in use
+    from shadowq_tools.local_cluster.cluster import LocalCluster
 
 MIB = 1024 * 1024
 KINDS = ("manager", "node", "etcd")
@@ -74,6 +77,19 @@ def peak_resident_bytes(pid: int) -> int:
         if line.startswith("VmHWM:"):
             return int(line.split()[1]) * 1024
     return 0
+
+
+def reset_peak_resident_bytes(pid: int) -> None:
+    Path(f"/proc/{pid}/clear_refs").write_text("5", encoding="ascii")
+
+
+def runnable_seconds(pid: int) -> float:
+    """How long the process's present threads have waited for a core."""
+    total_ns = 0
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        with suppress(FileNotFoundError, ProcessLookupError):
+            total_ns += int((thread / "schedstat").read_text(encoding="ascii").split()[1])
+    return total_ns / 1e9
 
 
 def cpu_seconds(pid: int) -> float:
