@@ -16,6 +16,7 @@ import sys
 import tempfile
 from fnmatch import fnmatchcase
 from pathlib import Path
+from typing import NamedTuple
 
 from benchmarks.features.case import Case
 from benchmarks.features.cases import CASES
@@ -26,19 +27,27 @@ from shadowq.client.admin import ClusterError
 from tests.releases import REPOSITORY, HistoryError, unpack
 
 SMOKE_CASES = ("send_batch_sdk", "submit_many_library", "search_cli", "purge_console")
-SMOKE_SCALE = 0.02
 
 
-def measure(trees: list[Path], cases: list[Case], scale: float, factors: tuple[int, ...]) -> list[Outcomes]:
+class Plan(NamedTuple):
+    scale: float = 1
+    factors: tuple[int, ...] = (1, GROWTH)
+    etcd_members: int = 3
+
+
+SMOKE = Plan(scale=0.02, factors=(1,), etcd_members=1)
+
+
+def measure(trees: list[Path], cases: list[Case], plan: Plan) -> list[Outcomes]:
     """Return each tree's outcomes. The trees take turns, so that a change in the machine's speed affects both."""
     outcomes: list[Outcomes] = [{} for _ in trees]
     for cluster in dict.fromkeys(case.cluster for case in cases):
-        for factor in factors:
+        for factor in plan.factors:
             chosen = (case for case in cases if case.cluster == cluster and (case.size or factor == 1))
-            sizes = {case: math.ceil(case.size * scale) * factor for case in chosen}
+            sizes = {case: math.ceil(case.size * plan.scale) * factor for case in chosen}
             for tree, known in zip(trees, outcomes, strict=True):
                 try:
-                    found = run_cases(tree, sizes) if sizes else {}
+                    found = run_cases(tree, sizes, plan.etcd_members) if sizes else {}
                 except ClusterError as error:
                     found = dict.fromkeys(sizes, f"the cluster has failed: {error}")
                 known.update({(case, factor): outcome for case, outcome in found.items()})
@@ -51,8 +60,7 @@ def run(options: argparse.Namespace, cases: list[Case]) -> bool:
         trees = [REPOSITORY]
         if options.against:
             trees.append(product_of(options.against, Path(folder)))
-        scale, factors = (SMOKE_SCALE, (1,)) if options.smoke else (options.scale, (1, GROWTH))
-        now, *before = measure(trees, cases, scale, factors)
+        now, *before = measure(trees, cases, SMOKE if options.smoke else Plan(options.scale))
     print(machine)
     if before:
         print(f"\n{options.against}\n{report(*before)}\n\nthis checkout")

@@ -32,7 +32,8 @@ class Console:
         return json.loads(self._request("POST", f"/admin/{path}?{urlencode(query)}", payload))
 
     def stream(self, method: str, path: str, **query: object) -> list[Any]:
-        lines = list(map(json.loads, self._request(method, f"/admin/{path}?{urlencode(query)}").splitlines()))
+        answer = self._request(method, f"/admin/{path}?{urlencode(query)}")
+        lines = [json.loads(line) for line in answer.splitlines() if line]  # an empty one is a sign of life
         assert lines[-1]["type"] == "end", lines[-1]
         return lines
 

@@ -53,10 +53,10 @@ class LimitedCommands(TreeCommands):
         return [*super().node(state, member, data_dir), "--memory-max", f"{MEMORY_BYTES_MAX // MIB}MiB"]
 
 
-def run_cases(tree: Path, sizes: dict[Case, int]) -> dict[Case, Result | str]:
+def run_cases(tree: Path, sizes: dict[Case, int], etcd_members: int) -> dict[Case, Result | str]:
     """Run the cases on a new cluster of the tree's product. A text says why a case has failed."""
     regions = next(iter(sizes)).regions
-    layout = {"regions": regions, "distances": Distances(ROUND_TRIP_MS), "etcd_members": 3}
+    layout = {"regions": regions, "distances": Distances(ROUND_TRIP_MS), "etcd_members": etcd_members}
     with (
         tempfile.TemporaryDirectory(prefix="shadowq-features-") as folder,
         LocalCluster(Path(folder, "data"), port=0, streams=True, commands=LimitedCommands(tree), **layout) as cluster,

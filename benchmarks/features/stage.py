@@ -18,7 +18,7 @@ import msgspec
 from botocore.config import Config
 
 from benchmarks.features.console import Console
-from benchmarks.features.queues import Queues
+from benchmarks.features.queues import POLL_S, Queues
 from benchmarks.features.wire import Addresses, ClientUsage, Ready
 from benchmarks.harness.measuring import peak_resident_bytes, reset_peak_resident_bytes, runnable_seconds
 
@@ -82,7 +82,7 @@ class Stage(contextlib.ExitStack):
         """Add the process's usage. Its peak is sampled, because the kernel's final figure includes our own memory."""
         usage, was_stopped, before = self._commands, False, os.times()
         while not os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT):
-            time.sleep(SAMPLE_S)
+            time.sleep(POLL_S if until else SAMPLE_S)
             usage.peak_bytes = max(usage.peak_bytes, peak_resident_bytes(process.pid))
             if was_stopped := bool(until and until()):
                 process.kill()

@@ -138,7 +138,7 @@ def _backup(stage: Stage, size: int, *, has_backup: bool) -> None:
     with stage.timed():
         stage.cli("backup", "create", *place)
     planned = stage.cli("restore", *place, "--suffix=-new", "--without-keys", "--dry-run")
-    assert all(name in planned for name in stage.queues.idle(size)), planned
+    assert planned.count("idle-") == size, planned
 
 
 @case(100, "queues", cluster="crowded")

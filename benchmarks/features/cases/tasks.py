@@ -152,13 +152,31 @@ def function_worker_library(stage: Stage, size: int) -> None:
     stage.queues.expect(stage.name, 0)
 
 
-@case(100, "tasks")
-def function_results_library(stage: Stage, size: int) -> None:
+@case(100, "tasks", is_bulk_call=True)
+def function_gathered_results_library(stage: Stage, size: int) -> None:
     (app, charge), some = typed_function(stage), orders(size)
     jobs = gathered(map(charge.asubmit, some), CONCURRENCY)
     assert drain(app) == []
     with stage.timed():
         results = gathered((job.aresult() for job in jobs), size)
+    assert results == [one.price for one in some]
+
+
+@case(1_000, "tasks", is_bulk_call=True)
+def function_submit_many_library(stage: Stage, size: int) -> None:
+    (_, charge), some = typed_function(stage), orders(size)
+    with stage.timed():
+        shadowq.submit_many(map(charge.prepare, some))
+    stage.queues.expect(stage.name, size)
+
+
+@case(100, "tasks", is_bulk_call=True)
+def function_all_results_library(stage: Stage, size: int) -> None:
+    (app, charge), some = typed_function(stage), orders(size)
+    jobs = shadowq.submit_many(map(charge.prepare, some))
+    assert drain(app) == []
+    with stage.timed():
+        results = shadowq.results(jobs)
     assert results == [one.price for one in some]
 
 
