@@ -7,7 +7,7 @@ import logging
 import shadowq
 from benchmarks.features.case import case
 from benchmarks.features.cases.messages import LARGE_WORDS, with_gaps
-from benchmarks.features.cases.tasks import CONCURRENCY, drain
+from benchmarks.features.cases.tasks import CONCURRENCY, work
 from benchmarks.features.queues import ARN, kind, order
 from benchmarks.features.stage import Stage
 
@@ -31,7 +31,7 @@ def failed_tasks(stage: Stage, size: int) -> str:
 
     logging.disable()
     stage.callback(logging.disable, logging.NOTSET)
-    drain(app)
+    work(app, size)
     stage.queues.wait_for(dead, size)
     return dead
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from dataclasses import dataclass
 from decimal import Decimal
 from typing import Any
@@ -39,15 +40,26 @@ def new_tasks(count: int, words: int = 0) -> list[shadowq.NewTask]:
     return [shadowq.NewTask(body(number, words)) for number in range(count)]
 
 
-def drain(app: shadowq.Worker) -> list[BaseException]:
-    async def run() -> list[BaseException]:
+def work(app: shadowq.Worker, count: int) -> None:
+    """Run the worker until it has made so many attempts."""
+    attempts = itertools.count(1)
+
+    async def stop_after_the_last(task: shadowq.Task, call_next: shadowq.Next) -> object:
+        try:
+            return await call_next(task)
+        finally:
+            if next(attempts) == count:
+                app.stop()
+
+    async def run() -> None:
         async with shadowq.Client() as client:
-            return await app.drain(client)
+            await app.run(client)
 
-    return asyncio.run(run())
+    app.middleware(stop_after_the_last)
+    asyncio.run(run())
 
 
-def work_off(queue: str) -> list[str]:
+def work_off(queue: str, count: int) -> list[str]:
     """Run the queue's tasks, and return their orders in the sequence in which they ran."""
     app, ran = shadowq.Worker(concurrency=CONCURRENCY), []
 
@@ -56,7 +68,7 @@ def work_off(queue: str) -> list[str]:
         ran.append(name := task.json()["order"])
         return name
 
-    assert drain(app) == []
+    work(app, count)
     return ran
 
 
@@ -69,7 +81,7 @@ def typed_function(stage: Stage) -> tuple[shadowq.Worker, Any]:
         return order.price
 
     job = charge.submit(*orders(1))
-    assert drain(app) == []
+    work(app, 1)
     assert job.result() == 0
     return app, charge
 
@@ -115,7 +127,7 @@ def submit_many_large_library(stage: Stage, size: int) -> None:
 def worker_library(stage: Stage, size: int) -> None:
     queue = stage.queues.filled(stage.name, size, StatusRetentionSeconds="3600")
     with stage.timed():
-        ran = work_off(queue)
+        ran = work_off(queue, size)
     assert sorted(ran) == list(map(order, range(size)))
 
 
@@ -123,7 +135,7 @@ def worker_library(stage: Stage, size: int) -> None:
 def watch_library(stage: Stage, size: int) -> None:
     client, queue = task_queue(stage)
     ids = client.submit_many(queue, new_tasks(size))
-    work_off(queue)
+    work_off(queue, size)
 
     async def results() -> set[str]:
         async with shadowq.Client() as watcher:
@@ -147,7 +159,7 @@ def function_worker_library(stage: Stage, size: int) -> None:
     app, charge = typed_function(stage)
     jobs = gathered(map(charge.asubmit, orders(size)), CONCURRENCY)
     with stage.timed():
-        assert drain(app) == []
+        work(app, size)
     assert jobs[-1].result() == orders(size)[-1].price
     stage.queues.expect(stage.name, 0)
 
@@ -156,7 +168,7 @@ def function_worker_library(stage: Stage, size: int) -> None:
 def function_gathered_results_library(stage: Stage, size: int) -> None:
     (app, charge), some = typed_function(stage), orders(size)
     jobs = gathered(map(charge.asubmit, some), CONCURRENCY)
-    assert drain(app) == []
+    work(app, size)
     with stage.timed():
         results = gathered((job.aresult() for job in jobs), size)
     assert results == [one.price for one in some]
@@ -174,7 +186,7 @@ def function_submit_many_library(stage: Stage, size: int) -> None:
 def function_all_results_library(stage: Stage, size: int) -> None:
     (app, charge), some = typed_function(stage), orders(size)
     jobs = shadowq.submit_many(map(charge.prepare, some))
-    assert drain(app) == []
+    work(app, size)
     with stage.timed():
         results = shadowq.results(jobs)
     assert results == [one.price for one in some]
@@ -186,7 +198,7 @@ def _workflow(stage: Stage, after: list[range]) -> None:
     tasks = [shadowq.NewTask(body(n), name=order(n), after=list(map(order, some))) for n, some in enumerate(after)]
     with stage.timed():
         client.submit_many(queue, tasks)
-        ran = work_off(queue)
+        ran = work_off(queue, len(tasks))
     places = {name: place for place, name in enumerate(ran)}
     assert len(ran) == len(tasks)
     assert all(places[order(one)] < places[order(n)] for n, some in enumerate(after) for one in some)
