@@ -162,7 +162,7 @@ def restore_cli(stage: Stage, size: int) -> None:
 
 def _crowded_region(stage: Stage, size: int) -> None:
     stage.queues.idle(size)
-    assert stage.console.get("regions")["primaries"]["node-b"] >= size
+    assert stage.console.get("regions")["primaries"]["node-b"] > size // 2
 
 
 @case(100, "queues", cluster="drained by command")

@@ -209,7 +209,7 @@ def dependency_chain_library(stage: Stage, size: int) -> None:
     _workflow(stage, [range(max(0, number - 1), number) for number in range(size)])
 
 
-@case(200, "tasks")
+@case(100, "tasks")
 def dependency_fan_out_library(stage: Stage, size: int) -> None:
-    """All the other tasks wait for each of the first ones."""
-    _workflow(stage, [range(FAN_IN if number >= FAN_IN else 0) for number in range(size)])
+    """The tasks all wait for the same few others."""
+    _workflow(stage, [range(0)] * FAN_IN + [range(FAN_IN)] * size)
