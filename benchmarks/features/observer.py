@@ -77,9 +77,10 @@ class Observer:
         for pid in self._servers:
             reset_peak_resident_bytes(pid)
         self._chain.reset()
-        began_s, cpu_before_s, runnable_before_s = time.monotonic(), self._cpu_s(), self._runnable_s()
+        runnable_before_s = await self._runnable_s()
+        began_s, cpu_before_s = time.monotonic(), self._cpu_s()
         client = await work()
-        calls, runnable_s = self._chain.length, self._runnable_s() - runnable_before_s
+        calls, runnable_s = self._chain.length, await self._runnable_s() - runnable_before_s
         await asyncio.sleep(AFTERMATH_S)
         server_cpu_s = max(0, self._cpu_s() - cpu_before_s - idle_cores * (time.monotonic() - began_s))
         return Result(
@@ -114,5 +115,6 @@ class Observer:
     def _cpu_s(self) -> float:
         return sum(map(cpu_seconds, self._servers))
 
-    def _runnable_s(self) -> float:
-        return sum(map(runnable_seconds, self._all))
+    async def _runnable_s(self) -> float:
+        """It reads a file for each thread, which must not delay the bystander."""
+        return await asyncio.to_thread(sum, map(runnable_seconds, self._all))
