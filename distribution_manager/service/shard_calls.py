@@ -7,7 +7,7 @@ Invariant: "all" are those that the home shard's log names, even if this manager
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Iterable, Sequence
 from typing import NoReturn
 
 from distribution_manager.access.principals import Principal
@@ -122,18 +122,6 @@ async def together[T](calls: Iterable[Awaitable[T]]) -> list[T]:
 
 def batched[T](items: list[T], size: int) -> list[list[T]]:
     return [items[start : start + size] for start in range(0, len(items), size)]
-
-
-def in_batches[T](items: Iterable[T], bytes_of: Callable[[T], int], count_max: int, bytes_max: int) -> list[list[T]]:
-    """Cut the items into batches within both bounds. An item that is too large is a batch by itself."""
-    batches, size_bytes = list[list[T]](), 0
-    for item in items:
-        size_bytes += (own_bytes := bytes_of(item))
-        if not batches or len(batches[-1]) == count_max or size_bytes > bytes_max:
-            batches.append([])
-            size_bytes = own_bytes
-        batches[-1].append(item)
-    return batches
 
 
 def references_by_shard(queue: QueueMetadata, references: list[tuple[str, str]]) -> dict[ShardKey, list[int]]:

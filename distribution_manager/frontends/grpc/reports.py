@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from distribution_manager.frontends.calls.callers import Caller
 from distribution_manager.frontends.calls.errors import CallError, call_error, check_range, invalid, refused
 from distribution_manager.service.message_validation import check_progress, check_results
-from distribution_manager.service.shard_calls import in_batches
+from shadowq.protocol.batches import in_batches
 from shadowq.protocol.errors import InvalidMessageError
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX, MESSAGE_BYTES_MAX
 from shadowq.protocol.tasks import Course, WorkReport

@@ -20,7 +20,7 @@ from distribution_manager.service.dependencies import dependency_problems
 from distribution_manager.service.errors import OverloadedError
 from distribution_manager.service.results import RefusalReason
 from distribution_manager.service.retry_headers import NO_INVOCATION, Invocation, invocation_of
-from distribution_manager.service.shard_calls import in_batches
+from shadowq.protocol.batches import in_batches
 from shadowq.protocol.commands import FIRST_ATTEMPT, Content, encode
 from shadowq.protocol.errors import InvalidMessageError
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX, MESSAGE_ATTRIBUTES_MAX, MESSAGE_BYTES_MAX

@@ -28,8 +28,8 @@ from distribution_manager.frontends.sqs.models import ApiResult
 from distribution_manager.service.errors import OperationRefusedError, drop_tracebacks
 from distribution_manager.service.message_validation import messages_max
 from distribution_manager.service.results import RefusalReason
-from distribution_manager.service.shard_calls import in_batches
 from shadowq.client.identity import WORKER_HEADER
+from shadowq.protocol.batches import in_batches
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.errors import InvalidMessageError
 from shadowq.protocol.limits import BUNDLE_MESSAGES_MAX, KIB
