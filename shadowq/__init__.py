@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 __all__ = [
     "Backoff",
     "BlockingClient",
+    "Call",
     "Client",
     "ClientError",
     "ConversionWarning",
@@ -26,37 +27,16 @@ __all__ = [
     "Task",
     "TaskFailed",
     "Worker",
+    "asubmit_many",
     "current_task",
     "redrive_policy",
+    "results",
+    "submit_many",
     "watch_token",
 ]
 
 if TYPE_CHECKING:
-    from shadowq.worker import (
-        Backoff,
-        BlockingClient,
-        Client,
-        ClientError,
-        ConversionWarning,
-        Counts,
-        Fail,
-        Failure,
-        Function,
-        Job,
-        NewTask,
-        Next,
-        Queue,
-        ResultUnavailable,
-        Retry,
-        Snooze,
-        Status,
-        Task,
-        TaskFailed,
-        Worker,
-        current_task,
-        redrive_policy,
-        watch_token,
-    )
+    from shadowq.worker import *  # noqa: F403 - the same names
 else:
 
     def __getattr__(name: str) -> object:

@@ -16,7 +16,7 @@ from google.protobuf import duration_pb2 as google_dot_protobuf_dot_duration__pb
 from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16shadowq/v1/tasks.proto\x12\nshadowq.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x9a\x01\n\x12\x43reateQueueRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x42\n\nattributes\x18\x02 \x03(\x0b\x32..shadowq.v1.CreateQueueRequest.AttributesEntry\x1a\x31\n\x0f\x41ttributesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x15\n\x13\x43reateQueueResponse\"*\n\x19GetQueueAttributesRequest\x12\r\n\x05queue\x18\x01 \x01(\t\"\x85\x01\n\x0fQueueAttributes\x12?\n\nattributes\x18\x01 \x03(\x0b\x32+.shadowq.v1.QueueAttributes.AttributesEntry\x1a\x31\n\x0f\x41ttributesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xa8\x01\n\x19SetQueueAttributesRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12I\n\nattributes\x18\x02 \x03(\x0b\x32\x35.shadowq.v1.SetQueueAttributesRequest.AttributesEntry\x1a\x31\n\x0f\x41ttributesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x1c\n\x1aSetQueueAttributesResponse\"&\n\x15GetQueueStatusRequest\x12\r\n\x05queue\x18\x01 \x01(\t\"B\n\x0bQueueStatus\x12\x0f\n\x07waiting\x18\x01 \x01(\x04\x12\x11\n\tin_flight\x18\x02 \x01(\x04\x12\x0f\n\x07\x64\x65layed\x18\x03 \x01(\x04\"\xc5\x04\n\x07NewTask\x12\x0c\n\x04\x62ody\x18\x01 \x01(\t\x12\x33\n\x08metadata\x18\x02 \x03(\x0b\x32!.shadowq.v1.NewTask.MetadataEntry\x12@\n\x0f\x62inary_metadata\x18\x03 \x03(\x0b\x32\'.shadowq.v1.NewTask.BinaryMetadataEntry\x12\r\n\x05group\x18\x04 \x01(\t\x12\x15\n\x08priority\x18\x05 \x01(\x05H\x01\x88\x01\x01\x12*\n\x05\x64\x65lay\x18\x06 \x01(\x0b\x32\x19.google.protobuf.DurationH\x00\x12\x30\n\nnot_before\x18\x07 \x01(\x0b\x32\x1a.google.protobuf.TimestampH\x00\x12,\n\x08\x64\x65\x61\x64line\x18\x08 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0c\n\x04name\x18\t \x01(\t\x12\r\n\x05\x61\x66ter\x18\n \x03(\t\x12\x12\n\nunique_key\x18\x0b \x01(\t\x12\x10\n\x08reply_to\x18\x0c \x01(\t\x12+\n\x08\x65stimate\x18\r \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x15\n\rneeds_results\x18\x0e \x01(\x08\x1a/\n\rMetadataEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a\x35\n\x13\x42inaryMetadataEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\x42\x07\n\x05startB\x0b\n\t_priority\"B\n\rSubmitRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\"\n\x05tasks\x18\x02 \x03(\x0b\x32\x13.shadowq.v1.NewTask\"\x1d\n\x0eSubmitResponse\x12\x0b\n\x03ids\x18\x01 \x03(\t\"L\n\rCancelRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x0c\n\x04task\x18\x02 \x01(\t\x12\r\n\x05group\x18\x03 \x01(\t\x12\x0f\n\x07running\x18\x04 \x01(\x08\"\x10\n\x0e\x43\x61ncelResponse\";\n\x0cWatchRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\r\n\x05tasks\x18\x02 \x03(\t\x12\r\n\x05group\x18\x03 \x01(\t\"\x9c\x03\n\nTaskStatus\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\x12+\n\x05state\x18\x03 \x01(\x0e\x32\x1c.shadowq.v1.TaskStatus.State\x12\x0e\n\x06reason\x18\x04 \x01(\t\x12\x10\n\x08\x61ttempts\x18\x05 \x01(\r\x12\x10\n\x08progress\x18\x06 \x01(\t\x12\x0e\n\x06result\x18\x07 \x01(\t\x12\x0e\n\x06worker\x18\x08 \x01(\t\x12\x11\n\twaits_for\x18\t \x03(\t\x12(\n\x04time\x18\n \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12%\n\x08\x66\x61ilures\x18\x0b \x03(\x0b\x32\x13.shadowq.v1.Failure\"\x8e\x01\n\x05State\x12\x0b\n\x07UNKNOWN\x10\x00\x12\x0b\n\x07WAITING\x10\x01\x12\x0b\n\x07\x44\x45LAYED\x10\x02\x12\r\n\tIN_FLIGHT\x10\x03\x12\x08\n\x04\x44ONE\x10\x04\x12\x11\n\rDEAD_LETTERED\x10\x05\x12\x0b\n\x07\x45XPIRED\x10\x06\x12\r\n\tCANCELLED\x10\x07\x12\x0b\n\x07\x44ROPPED\x10\x08\x12\t\n\x05MOVED\x10\t\"<\n\x07\x46\x61ilure\x12\x0f\n\x07\x61ttempt\x18\x01 \x01(\r\x12\r\n\x05\x65rror\x18\x02 \x01(\t\x12\x11\n\ttraceback\x18\x03 \x01(\t\"\xa9\x02\n\x0bWorkRequest\x12\x33\n\x06queues\x18\x01 \x03(\x0b\x32#.shadowq.v1.WorkRequest.QueuesEntry\x12\x0e\n\x06worker\x18\x02 \x01(\t\x12,\n\theartbeat\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0c\n\x04more\x18\x04 \x01(\r\x12#\n\x07reports\x18\x05 \x03(\x0b\x32\x12.shadowq.v1.Report\x12\x0c\n\x04stop\x18\x06 \x01(\x08\x12\x12\n\nrecallable\x18\x07 \x01(\x08\x12#\n\x07recalls\x18\x08 \x03(\x0b\x32\x12.shadowq.v1.Recall\x1a-\n\x0bQueuesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\r:\x02\x38\x01\"\x9a\x01\n\x06Recall\x12\x0e\n\x06stream\x18\x01 \x01(\t\x12.\n\x06queues\x18\x02 \x03(\x0b\x32\x1e.shadowq.v1.Recall.QueuesEntry\x12\r\n\x05\x61sked\x18\x03 \x01(\r\x1a\x41\n\x0bQueuesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12!\n\x05value\x18\x02 \x01(\x0b\x32\x12.shadowq.v1.Unseen:\x02\x38\x01\"%\n\x06Unseen\x12\r\n\x05\x66irst\x18\x01 \x01(\x04\x12\x0c\n\x04gaps\x18\x02 \x03(\x04\"\xc7\x01\n\x06Report\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x0f\n\x07receipt\x18\x02 \x01(\t\x12&\n\x07working\x18\x03 \x01(\x0b\x32\x13.shadowq.v1.WorkingH\x00\x12 \n\x04\x64one\x18\x04 \x01(\x0b\x32\x10.shadowq.v1.DoneH\x00\x12\"\n\x05retry\x18\x05 \x01(\x0b\x32\x11.shadowq.v1.RetryH\x00\x12$\n\x06\x66\x61iled\x18\x06 \x01(\x0b\x32\x12.shadowq.v1.FailedH\x00\x42\t\n\x07outcome\"\x1b\n\x07Working\x12\x10\n\x08progress\x18\x01 \x01(\t\"\x16\n\x04\x44one\x12\x0e\n\x06result\x18\x01 \x01(\t\"\x8d\x01\n\x05Retry\x12(\n\x05\x64\x65lay\x18\x01 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x10\n\x08progress\x18\x02 \x01(\t\x12\x11\n\tunstarted\x18\x03 \x01(\x08\x12$\n\x07\x66\x61ilure\x18\x04 \x01(\x0b\x32\x13.shadowq.v1.Failure\x12\x0f\n\x07snoozed\x18\x05 \x01(\x08\"P\n\x06\x46\x61iled\x12\x0e\n\x06reason\x18\x01 \x01(\t\x12$\n\x07\x66\x61ilure\x18\x02 \x01(\x0b\x32\x13.shadowq.v1.Failure\x12\x10\n\x08may_drop\x18\x03 \x01(\x08\"\x82\x02\n\x0cWorkResponse\x12\x1f\n\x05tasks\x18\x01 \x03(\x0b\x32\x10.shadowq.v1.Task\x12#\n\x07\x61nswers\x18\x02 \x03(\x0b\x32\x12.shadowq.v1.Answer\x12\x0f\n\x07stopped\x18\x03 \x01(\x08\x12\x0e\n\x06stream\x18\x04 \x01(\t\x12\x10\n\x08recalled\x18\x05 \x01(\x08\x12\x43\n\x0e\x63hanged_queues\x18\x06 \x03(\x0b\x32+.shadowq.v1.WorkResponse.ChangedQueuesEntry\x1a\x34\n\x12\x43hangedQueuesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x08:\x02\x38\x01\"\x91\x04\n\x04Task\x12\r\n\x05queue\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\x12\x0f\n\x07receipt\x18\x03 \x01(\t\x12\x0c\n\x04\x62ody\x18\x04 \x01(\t\x12\x30\n\x08metadata\x18\x05 \x03(\x0b\x32\x1e.shadowq.v1.Task.MetadataEntry\x12=\n\x0f\x62inary_metadata\x18\x06 \x03(\x0b\x32$.shadowq.v1.Task.BinaryMetadataEntry\x12\r\n\x05group\x18\x07 \x01(\t\x12\x0c\n\x04name\x18\x08 \x01(\t\x12\x0f\n\x07\x61ttempt\x18\t \x01(\r\x12\x10\n\x08progress\x18\n \x01(\t\x12,\n\ttime_left\x18\x0b \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x13\n\x0btraceparent\x18\x0c \x01(\t\x12\x0f\n\x07receive\x18\r \x01(\x04\x12\x0f\n\x07partial\x18\x0e \x01(\x08\x12\x15\n\rlost_attempts\x18\x0f \x01(\r\x12\x14\n\x0c\x61ttempts_max\x18\x10 \x01(\r\x12\x16\n\toffered_s\x18\x11 \x01(\x04H\x00\x88\x01\x01\x1a/\n\rMetadataEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a\x35\n\x13\x42inaryMetadataEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\x42\x0c\n\n_offered_s\"8\n\x06\x41nswer\x12\x0f\n\x07receipt\x18\x01 \x01(\t\x12\x0c\n\x04\x63ode\x18\x02 \x01(\x05\x12\x0f\n\x07message\x18\x03 \x01(\t\"\x1c\n\x0cRelayRequest\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\"\x1d\n\rRelayResponse\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x32\xa0\x05\n\x05Tasks\x12N\n\x0b\x43reateQueue\x12\x1e.shadowq.v1.CreateQueueRequest\x1a\x1f.shadowq.v1.CreateQueueResponse\x12L\n\x0eGetQueueStatus\x12!.shadowq.v1.GetQueueStatusRequest\x1a\x17.shadowq.v1.QueueStatus\x12X\n\x12GetQueueAttributes\x12%.shadowq.v1.GetQueueAttributesRequest\x1a\x1b.shadowq.v1.QueueAttributes\x12\x63\n\x12SetQueueAttributes\x12%.shadowq.v1.SetQueueAttributesRequest\x1a&.shadowq.v1.SetQueueAttributesResponse\x12?\n\x06Submit\x12\x19.shadowq.v1.SubmitRequest\x1a\x1a.shadowq.v1.SubmitResponse\x12?\n\x06\x43\x61ncel\x12\x19.shadowq.v1.CancelRequest\x1a\x1a.shadowq.v1.CancelResponse\x12;\n\x05Watch\x12\x18.shadowq.v1.WatchRequest\x1a\x16.shadowq.v1.TaskStatus0\x01\x12=\n\x04Work\x12\x17.shadowq.v1.WorkRequest\x1a\x18.shadowq.v1.WorkResponse(\x01\x30\x01\x12<\n\x05Relay\x12\x18.shadowq.v1.RelayRequest\x1a\x19.shadowq.v1.RelayResponseB\x02P\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16shadowq/v1/tasks.proto\x12\nshadowq.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x9a\x01\n\x12\x43reateQueueRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x42\n\nattributes\x18\x02 \x03(\x0b\x32..shadowq.v1.CreateQueueRequest.AttributesEntry\x1a\x31\n\x0f\x41ttributesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x15\n\x13\x43reateQueueResponse\"*\n\x19GetQueueAttributesRequest\x12\r\n\x05queue\x18\x01 \x01(\t\"\x85\x01\n\x0fQueueAttributes\x12?\n\nattributes\x18\x01 \x03(\x0b\x32+.shadowq.v1.QueueAttributes.AttributesEntry\x1a\x31\n\x0f\x41ttributesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xa8\x01\n\x19SetQueueAttributesRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12I\n\nattributes\x18\x02 \x03(\x0b\x32\x35.shadowq.v1.SetQueueAttributesRequest.AttributesEntry\x1a\x31\n\x0f\x41ttributesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x1c\n\x1aSetQueueAttributesResponse\"&\n\x15GetQueueStatusRequest\x12\r\n\x05queue\x18\x01 \x01(\t\"B\n\x0bQueueStatus\x12\x0f\n\x07waiting\x18\x01 \x01(\x04\x12\x11\n\tin_flight\x18\x02 \x01(\x04\x12\x0f\n\x07\x64\x65layed\x18\x03 \x01(\x04\"\xc5\x04\n\x07NewTask\x12\x0c\n\x04\x62ody\x18\x01 \x01(\t\x12\x33\n\x08metadata\x18\x02 \x03(\x0b\x32!.shadowq.v1.NewTask.MetadataEntry\x12@\n\x0f\x62inary_metadata\x18\x03 \x03(\x0b\x32\'.shadowq.v1.NewTask.BinaryMetadataEntry\x12\r\n\x05group\x18\x04 \x01(\t\x12\x15\n\x08priority\x18\x05 \x01(\x05H\x01\x88\x01\x01\x12*\n\x05\x64\x65lay\x18\x06 \x01(\x0b\x32\x19.google.protobuf.DurationH\x00\x12\x30\n\nnot_before\x18\x07 \x01(\x0b\x32\x1a.google.protobuf.TimestampH\x00\x12,\n\x08\x64\x65\x61\x64line\x18\x08 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0c\n\x04name\x18\t \x01(\t\x12\r\n\x05\x61\x66ter\x18\n \x03(\t\x12\x12\n\nunique_key\x18\x0b \x01(\t\x12\x10\n\x08reply_to\x18\x0c \x01(\t\x12+\n\x08\x65stimate\x18\r \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x15\n\rneeds_results\x18\x0e \x01(\x08\x1a/\n\rMetadataEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a\x35\n\x13\x42inaryMetadataEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\x42\x07\n\x05startB\x0b\n\t_priority\"X\n\rSubmitRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\"\n\x05tasks\x18\x02 \x03(\x0b\x32\x13.shadowq.v1.NewTask\x12\x14\n\x0c\x63oncurrently\x18\x03 \x01(\x08\"\x1d\n\x0eSubmitResponse\x12\x0b\n\x03ids\x18\x01 \x03(\t\"L\n\rCancelRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x0c\n\x04task\x18\x02 \x01(\t\x12\r\n\x05group\x18\x03 \x01(\t\x12\x0f\n\x07running\x18\x04 \x01(\x08\"\x10\n\x0e\x43\x61ncelResponse\";\n\x0cWatchRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\r\n\x05tasks\x18\x02 \x03(\t\x12\r\n\x05group\x18\x03 \x01(\t\"\x9c\x03\n\nTaskStatus\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\x12+\n\x05state\x18\x03 \x01(\x0e\x32\x1c.shadowq.v1.TaskStatus.State\x12\x0e\n\x06reason\x18\x04 \x01(\t\x12\x10\n\x08\x61ttempts\x18\x05 \x01(\r\x12\x10\n\x08progress\x18\x06 \x01(\t\x12\x0e\n\x06result\x18\x07 \x01(\t\x12\x0e\n\x06worker\x18\x08 \x01(\t\x12\x11\n\twaits_for\x18\t \x03(\t\x12(\n\x04time\x18\n \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12%\n\x08\x66\x61ilures\x18\x0b \x03(\x0b\x32\x13.shadowq.v1.Failure\"\x8e\x01\n\x05State\x12\x0b\n\x07UNKNOWN\x10\x00\x12\x0b\n\x07WAITING\x10\x01\x12\x0b\n\x07\x44\x45LAYED\x10\x02\x12\r\n\tIN_FLIGHT\x10\x03\x12\x08\n\x04\x44ONE\x10\x04\x12\x11\n\rDEAD_LETTERED\x10\x05\x12\x0b\n\x07\x45XPIRED\x10\x06\x12\r\n\tCANCELLED\x10\x07\x12\x0b\n\x07\x44ROPPED\x10\x08\x12\t\n\x05MOVED\x10\t\"<\n\x07\x46\x61ilure\x12\x0f\n\x07\x61ttempt\x18\x01 \x01(\r\x12\r\n\x05\x65rror\x18\x02 \x01(\t\x12\x11\n\ttraceback\x18\x03 \x01(\t\"\xa9\x02\n\x0bWorkRequest\x12\x33\n\x06queues\x18\x01 \x03(\x0b\x32#.shadowq.v1.WorkRequest.QueuesEntry\x12\x0e\n\x06worker\x18\x02 \x01(\t\x12,\n\theartbeat\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0c\n\x04more\x18\x04 \x01(\r\x12#\n\x07reports\x18\x05 \x03(\x0b\x32\x12.shadowq.v1.Report\x12\x0c\n\x04stop\x18\x06 \x01(\x08\x12\x12\n\nrecallable\x18\x07 \x01(\x08\x12#\n\x07recalls\x18\x08 \x03(\x0b\x32\x12.shadowq.v1.Recall\x1a-\n\x0bQueuesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\r:\x02\x38\x01\"\x9a\x01\n\x06Recall\x12\x0e\n\x06stream\x18\x01 \x01(\t\x12.\n\x06queues\x18\x02 \x03(\x0b\x32\x1e.shadowq.v1.Recall.QueuesEntry\x12\r\n\x05\x61sked\x18\x03 \x01(\r\x1a\x41\n\x0bQueuesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12!\n\x05value\x18\x02 \x01(\x0b\x32\x12.shadowq.v1.Unseen:\x02\x38\x01\"%\n\x06Unseen\x12\r\n\x05\x66irst\x18\x01 \x01(\x04\x12\x0c\n\x04gaps\x18\x02 \x03(\x04\"\xc7\x01\n\x06Report\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x0f\n\x07receipt\x18\x02 \x01(\t\x12&\n\x07working\x18\x03 \x01(\x0b\x32\x13.shadowq.v1.WorkingH\x00\x12 \n\x04\x64one\x18\x04 \x01(\x0b\x32\x10.shadowq.v1.DoneH\x00\x12\"\n\x05retry\x18\x05 \x01(\x0b\x32\x11.shadowq.v1.RetryH\x00\x12$\n\x06\x66\x61iled\x18\x06 \x01(\x0b\x32\x12.shadowq.v1.FailedH\x00\x42\t\n\x07outcome\"\x1b\n\x07Working\x12\x10\n\x08progress\x18\x01 \x01(\t\"\x16\n\x04\x44one\x12\x0e\n\x06result\x18\x01 \x01(\t\"\x8d\x01\n\x05Retry\x12(\n\x05\x64\x65lay\x18\x01 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x10\n\x08progress\x18\x02 \x01(\t\x12\x11\n\tunstarted\x18\x03 \x01(\x08\x12$\n\x07\x66\x61ilure\x18\x04 \x01(\x0b\x32\x13.shadowq.v1.Failure\x12\x0f\n\x07snoozed\x18\x05 \x01(\x08\"P\n\x06\x46\x61iled\x12\x0e\n\x06reason\x18\x01 \x01(\t\x12$\n\x07\x66\x61ilure\x18\x02 \x01(\x0b\x32\x13.shadowq.v1.Failure\x12\x10\n\x08may_drop\x18\x03 \x01(\x08\"\x82\x02\n\x0cWorkResponse\x12\x1f\n\x05tasks\x18\x01 \x03(\x0b\x32\x10.shadowq.v1.Task\x12#\n\x07\x61nswers\x18\x02 \x03(\x0b\x32\x12.shadowq.v1.Answer\x12\x0f\n\x07stopped\x18\x03 \x01(\x08\x12\x0e\n\x06stream\x18\x04 \x01(\t\x12\x10\n\x08recalled\x18\x05 \x01(\x08\x12\x43\n\x0e\x63hanged_queues\x18\x06 \x03(\x0b\x32+.shadowq.v1.WorkResponse.ChangedQueuesEntry\x1a\x34\n\x12\x43hangedQueuesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x08:\x02\x38\x01\"\x91\x04\n\x04Task\x12\r\n\x05queue\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\x12\x0f\n\x07receipt\x18\x03 \x01(\t\x12\x0c\n\x04\x62ody\x18\x04 \x01(\t\x12\x30\n\x08metadata\x18\x05 \x03(\x0b\x32\x1e.shadowq.v1.Task.MetadataEntry\x12=\n\x0f\x62inary_metadata\x18\x06 \x03(\x0b\x32$.shadowq.v1.Task.BinaryMetadataEntry\x12\r\n\x05group\x18\x07 \x01(\t\x12\x0c\n\x04name\x18\x08 \x01(\t\x12\x0f\n\x07\x61ttempt\x18\t \x01(\r\x12\x10\n\x08progress\x18\n \x01(\t\x12,\n\ttime_left\x18\x0b \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x13\n\x0btraceparent\x18\x0c \x01(\t\x12\x0f\n\x07receive\x18\r \x01(\x04\x12\x0f\n\x07partial\x18\x0e \x01(\x08\x12\x15\n\rlost_attempts\x18\x0f \x01(\r\x12\x14\n\x0c\x61ttempts_max\x18\x10 \x01(\r\x12\x16\n\toffered_s\x18\x11 \x01(\x04H\x00\x88\x01\x01\x1a/\n\rMetadataEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a\x35\n\x13\x42inaryMetadataEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\x42\x0c\n\n_offered_s\"8\n\x06\x41nswer\x12\x0f\n\x07receipt\x18\x01 \x01(\t\x12\x0c\n\x04\x63ode\x18\x02 \x01(\x05\x12\x0f\n\x07message\x18\x03 \x01(\t\"\x1c\n\x0cRelayRequest\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\"\x1d\n\rRelayResponse\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x32\xa0\x05\n\x05Tasks\x12N\n\x0b\x43reateQueue\x12\x1e.shadowq.v1.CreateQueueRequest\x1a\x1f.shadowq.v1.CreateQueueResponse\x12L\n\x0eGetQueueStatus\x12!.shadowq.v1.GetQueueStatusRequest\x1a\x17.shadowq.v1.QueueStatus\x12X\n\x12GetQueueAttributes\x12%.shadowq.v1.GetQueueAttributesRequest\x1a\x1b.shadowq.v1.QueueAttributes\x12\x63\n\x12SetQueueAttributes\x12%.shadowq.v1.SetQueueAttributesRequest\x1a&.shadowq.v1.SetQueueAttributesResponse\x12?\n\x06Submit\x12\x19.shadowq.v1.SubmitRequest\x1a\x1a.shadowq.v1.SubmitResponse\x12?\n\x06\x43\x61ncel\x12\x19.shadowq.v1.CancelRequest\x1a\x1a.shadowq.v1.CancelResponse\x12;\n\x05Watch\x12\x18.shadowq.v1.WatchRequest\x1a\x16.shadowq.v1.TaskStatus0\x01\x12=\n\x04Work\x12\x17.shadowq.v1.WorkRequest\x1a\x18.shadowq.v1.WorkResponse(\x01\x30\x01\x12<\n\x05Relay\x12\x18.shadowq.v1.RelayRequest\x1a\x19.shadowq.v1.RelayResponseB\x02P\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -73,58 +73,58 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['_NEWTASK_BINARYMETADATAENTRY']._serialized_start=1279
   _globals['_NEWTASK_BINARYMETADATAENTRY']._serialized_end=1332
   _globals['_SUBMITREQUEST']._serialized_start=1356
-  _globals['_SUBMITREQUEST']._serialized_end=1422
-  _globals['_SUBMITRESPONSE']._serialized_start=1424
-  _globals['_SUBMITRESPONSE']._serialized_end=1453
-  _globals['_CANCELREQUEST']._serialized_start=1455
-  _globals['_CANCELREQUEST']._serialized_end=1531
-  _globals['_CANCELRESPONSE']._serialized_start=1533
-  _globals['_CANCELRESPONSE']._serialized_end=1549
-  _globals['_WATCHREQUEST']._serialized_start=1551
-  _globals['_WATCHREQUEST']._serialized_end=1610
-  _globals['_TASKSTATUS']._serialized_start=1613
-  _globals['_TASKSTATUS']._serialized_end=2025
-  _globals['_TASKSTATUS_STATE']._serialized_start=1883
-  _globals['_TASKSTATUS_STATE']._serialized_end=2025
-  _globals['_FAILURE']._serialized_start=2027
-  _globals['_FAILURE']._serialized_end=2087
-  _globals['_WORKREQUEST']._serialized_start=2090
-  _globals['_WORKREQUEST']._serialized_end=2387
-  _globals['_WORKREQUEST_QUEUESENTRY']._serialized_start=2342
-  _globals['_WORKREQUEST_QUEUESENTRY']._serialized_end=2387
-  _globals['_RECALL']._serialized_start=2390
-  _globals['_RECALL']._serialized_end=2544
-  _globals['_RECALL_QUEUESENTRY']._serialized_start=2479
-  _globals['_RECALL_QUEUESENTRY']._serialized_end=2544
-  _globals['_UNSEEN']._serialized_start=2546
-  _globals['_UNSEEN']._serialized_end=2583
-  _globals['_REPORT']._serialized_start=2586
-  _globals['_REPORT']._serialized_end=2785
-  _globals['_WORKING']._serialized_start=2787
-  _globals['_WORKING']._serialized_end=2814
-  _globals['_DONE']._serialized_start=2816
-  _globals['_DONE']._serialized_end=2838
-  _globals['_RETRY']._serialized_start=2841
-  _globals['_RETRY']._serialized_end=2982
-  _globals['_FAILED']._serialized_start=2984
-  _globals['_FAILED']._serialized_end=3064
-  _globals['_WORKRESPONSE']._serialized_start=3067
-  _globals['_WORKRESPONSE']._serialized_end=3325
-  _globals['_WORKRESPONSE_CHANGEDQUEUESENTRY']._serialized_start=3273
-  _globals['_WORKRESPONSE_CHANGEDQUEUESENTRY']._serialized_end=3325
-  _globals['_TASK']._serialized_start=3328
-  _globals['_TASK']._serialized_end=3857
+  _globals['_SUBMITREQUEST']._serialized_end=1444
+  _globals['_SUBMITRESPONSE']._serialized_start=1446
+  _globals['_SUBMITRESPONSE']._serialized_end=1475
+  _globals['_CANCELREQUEST']._serialized_start=1477
+  _globals['_CANCELREQUEST']._serialized_end=1553
+  _globals['_CANCELRESPONSE']._serialized_start=1555
+  _globals['_CANCELRESPONSE']._serialized_end=1571
+  _globals['_WATCHREQUEST']._serialized_start=1573
+  _globals['_WATCHREQUEST']._serialized_end=1632
+  _globals['_TASKSTATUS']._serialized_start=1635
+  _globals['_TASKSTATUS']._serialized_end=2047
+  _globals['_TASKSTATUS_STATE']._serialized_start=1905
+  _globals['_TASKSTATUS_STATE']._serialized_end=2047
+  _globals['_FAILURE']._serialized_start=2049
+  _globals['_FAILURE']._serialized_end=2109
+  _globals['_WORKREQUEST']._serialized_start=2112
+  _globals['_WORKREQUEST']._serialized_end=2409
+  _globals['_WORKREQUEST_QUEUESENTRY']._serialized_start=2364
+  _globals['_WORKREQUEST_QUEUESENTRY']._serialized_end=2409
+  _globals['_RECALL']._serialized_start=2412
+  _globals['_RECALL']._serialized_end=2566
+  _globals['_RECALL_QUEUESENTRY']._serialized_start=2501
+  _globals['_RECALL_QUEUESENTRY']._serialized_end=2566
+  _globals['_UNSEEN']._serialized_start=2568
+  _globals['_UNSEEN']._serialized_end=2605
+  _globals['_REPORT']._serialized_start=2608
+  _globals['_REPORT']._serialized_end=2807
+  _globals['_WORKING']._serialized_start=2809
+  _globals['_WORKING']._serialized_end=2836
+  _globals['_DONE']._serialized_start=2838
+  _globals['_DONE']._serialized_end=2860
+  _globals['_RETRY']._serialized_start=2863
+  _globals['_RETRY']._serialized_end=3004
+  _globals['_FAILED']._serialized_start=3006
+  _globals['_FAILED']._serialized_end=3086
+  _globals['_WORKRESPONSE']._serialized_start=3089
+  _globals['_WORKRESPONSE']._serialized_end=3347
+  _globals['_WORKRESPONSE_CHANGEDQUEUESENTRY']._serialized_start=3295
+  _globals['_WORKRESPONSE_CHANGEDQUEUESENTRY']._serialized_end=3347
+  _globals['_TASK']._serialized_start=3350
+  _globals['_TASK']._serialized_end=3879
   _globals['_TASK_METADATAENTRY']._serialized_start=1230
   _globals['_TASK_METADATAENTRY']._serialized_end=1277
   _globals['_TASK_BINARYMETADATAENTRY']._serialized_start=1279
   _globals['_TASK_BINARYMETADATAENTRY']._serialized_end=1332
-  _globals['_ANSWER']._serialized_start=3859
-  _globals['_ANSWER']._serialized_end=3915
-  _globals['_RELAYREQUEST']._serialized_start=3917
-  _globals['_RELAYREQUEST']._serialized_end=3945
-  _globals['_RELAYRESPONSE']._serialized_start=3947
-  _globals['_RELAYRESPONSE']._serialized_end=3976
-  _globals['_TASKS']._serialized_start=3979
-  _globals['_TASKS']._serialized_end=4651
+  _globals['_ANSWER']._serialized_start=3881
+  _globals['_ANSWER']._serialized_end=3937
+  _globals['_RELAYREQUEST']._serialized_start=3939
+  _globals['_RELAYREQUEST']._serialized_end=3967
+  _globals['_RELAYRESPONSE']._serialized_start=3969
+  _globals['_RELAYRESPONSE']._serialized_end=3998
+  _globals['_TASKS']._serialized_start=4001
+  _globals['_TASKS']._serialized_end=4673
 # @@protoc_insertion_point(module_scope)
-# made from 2ee8d47ec94e64fde1466b9330b9be95b600404c44fbcdd1837e6bec8cbe4b02  shadowq/v1/tasks.proto
+# made from fe998866b29b18829ca34fa8c97686f07874326ee2415faf0e604001bac884e4  shadowq/v1/tasks.proto

@@ -128,12 +128,14 @@ class NewTask(_message.Message):
     def __init__(self, body: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., binary_metadata: _Optional[_Mapping[str, bytes]] = ..., group: _Optional[str] = ..., priority: _Optional[int] = ..., delay: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., not_before: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., deadline: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., name: _Optional[str] = ..., after: _Optional[_Iterable[str]] = ..., unique_key: _Optional[str] = ..., reply_to: _Optional[str] = ..., estimate: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., needs_results: bool = ...) -> None: ...
 
 class SubmitRequest(_message.Message):
-    __slots__ = ("queue", "tasks")
+    __slots__ = ("queue", "tasks", "concurrently")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     TASKS_FIELD_NUMBER: _ClassVar[int]
+    CONCURRENTLY_FIELD_NUMBER: _ClassVar[int]
     queue: str
     tasks: _containers.RepeatedCompositeFieldContainer[NewTask]
-    def __init__(self, queue: _Optional[str] = ..., tasks: _Optional[_Iterable[_Union[NewTask, _Mapping]]] = ...) -> None: ...
+    concurrently: bool
+    def __init__(self, queue: _Optional[str] = ..., tasks: _Optional[_Iterable[_Union[NewTask, _Mapping]]] = ..., concurrently: bool = ...) -> None: ...
 
 class SubmitResponse(_message.Message):
     __slots__ = ("ids",)

@@ -9,11 +9,9 @@ from pathlib import Path
 from typing import Any, Unpack
 
 from shadowq.outbox import rows, transactions
-from shadowq.v1.order import order_problem
 from shadowq.worker import in_outbox
 from shadowq.worker.background_loop import call_and_block
-from shadowq.worker.channels import ClientError
-from shadowq.worker.client import PATIENCE_S, Client, Counts, NewTask, Options, Status, Target
+from shadowq.worker.client import PATIENCE_S, Client, Counts, NewTask, Options, Status, Target, Wait
 from shadowq.worker.current import TARGET
 from shadowq.worker.task import text_of
 from shadowq.worker.tokens import Key
@@ -56,13 +54,10 @@ class BlockingClient:
         """In a transaction, the tasks become rows of its outbox (docs/outbox.md)."""
         listed = list(tasks)
         if (transaction := transactions.current()) is not None:
-            if problem := order_problem([task.message for task in listed]):
-                raise ClientError("INVALID_ARGUMENT", ": ".join(problem))
-            rows.insert(transaction, made := [in_outbox.row_of(queue, task) for task in listed])
+            rows.insert(transaction, made := in_outbox.rows_of(queue, listed))
             return [row.id for row in made]
-        for task in listed:
-            for parent in task.message.after:
-                in_outbox.wait_until_sent(self.target, queue, parent, task.message.group, self.target.patience_s)
+        for parent, group in in_outbox.parents_of(listed):
+            in_outbox.wait_until_sent(self.target, queue, parent, group, self.target.patience_s)
         return call_and_block(self.target, partial(Client.submit_many, queue=queue, tasks=listed))
 
     def cancel(self, queue: str, task: str, *, group: str = "", running: bool = False) -> None:
@@ -75,10 +70,17 @@ class BlockingClient:
 
     def wait(self, queue: str, task: str, *, group: str = "", timeout_s: float | None = None) -> Status:
         """Raises TimeoutError."""
-        began_s = time.monotonic()
-        in_outbox.wait_until_sent(self.target, queue, task, group, timeout_s)
-        left_s = None if timeout_s is None else timeout_s - (time.monotonic() - began_s)
-        return call_and_block(self.target, partial(Client.wait, queue=queue, task=task, group=group), left_s)
+        until_s = None if timeout_s is None else time.monotonic() + timeout_s
+        return self._wait_all([Wait(queue, task, group)], until_s)[0]
+
+    def _wait_all(self, waits: list[Wait], until_s: float | None) -> list[Status]:
+        def left_s() -> float | None:
+            return None if until_s is None else max(until_s - time.monotonic(), 0)
+
+        target = self.target
+        for queue, task, group, _ in waits:
+            in_outbox.wait_until_sent(target, queue, task, group, left_s())
+        return call_and_block(target, partial(Client._wait_all, waits=waits), left_s())
 
     @property
     def target(self) -> Target:

@@ -7,6 +7,7 @@ not wait behind a large request.
 from __future__ import annotations
 
 import asyncio
+import itertools
 import random
 import time
 from collections.abc import Sequence
@@ -53,8 +54,8 @@ OPTIONS = {
 class ClientError(ShadowQError):
     """``code``: gRPC's, such as "NOT_FOUND". ``request_id``: for ``shadowq log``.
 
-    ``retry_after_s``: None if the error is not retryable. ``stored``: the ids of the first tasks of a
-    submission, which are stored despite the error.
+    ``retry_after_s``: None if the error is not retryable. ``ids``: those of the tasks of a submission that are stored
+    despite the error, by their places in it. ``stored``: the ids of its first tasks, up to one that ``ids`` lacks.
     """
 
     def __init__(self, code: str, text: str) -> None:
@@ -63,7 +64,13 @@ class ClientError(ShadowQError):
         self.text = text
         self.request_id = ""
         self.retry_after_s = RETRY_S if code in GRPC_CAUSES else None
-        self.stored: list[str] = []
+        self.ids: dict[int, str] = {}
+        self._in_doubt = code not in ("INVALID_ARGUMENT", "PERMISSION_DENIED", "NOT_FOUND")
+        """Tasks may be stored that ``ids`` lacks."""
+
+    @property
+    def stored(self) -> list[str]:
+        return [self.ids[place] for place in itertools.takewhile(self.ids.__contains__, itertools.count())]
 
     def __str__(self) -> str:
         return f"{self.code}: {self.text}"
@@ -82,7 +89,7 @@ def client_error(failure: Any) -> ClientError:
         elif detail.Unpack(retry := error_details_pb2.RetryInfo()):
             error.retry_after_s = retry.retry_delay.ToMilliseconds() / 1000
         elif detail.Unpack(stored := pb.SubmitResponse()):
-            error.stored = list(stored.ids)
+            error.ids = {place: one for place, one in enumerate(stored.ids) if one}
     return error
 
 

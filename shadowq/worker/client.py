@@ -9,6 +9,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from itertools import dropwhile, filterfalse
 from pathlib import Path
 from typing import Any, NamedTuple, NoReturn, Self, TypedDict, TypeVar, Unpack
 
@@ -19,13 +20,16 @@ from shadowq.client.idempotency import Headers, attempt_headers
 from shadowq.client.redirect import GRPC_REDIRECT
 from shadowq.client.retry_policy import GRPC_CALL, AttemptError, Cause, Retries
 from shadowq.client.tracing import span
-from shadowq.protocol.limits import BATCH_MESSAGES_MAX
+from shadowq.protocol.batches import in_batches
+from shadowq.protocol.ids import is_message_id
+from shadowq.protocol.limits import BATCH_MESSAGES_MAX, MIB
 from shadowq.settings import variable
 from shadowq.text.quoting import excerpt
-from shadowq.v1 import MESSAGE_BYTES_MAX, NO_RESULT, SUBMIT_MAX
+from shadowq.v1 import MESSAGE_BYTES_MAX, NO_RESULT, SUBMIT_MAX, WATCHED_MAX
 from shadowq.v1 import tasks_pb2 as pb
-from shadowq.v1.order import order_problem
+from shadowq.v1.order import lanes_of, order_problem
 from shadowq.v1.unique_keys import stored_key
+from shadowq.worker.bundles import bundled
 from shadowq.worker.channels import Channels, ClientError, Manager, client_error, is_throttled, pause_before_retry
 from shadowq.worker.task import UNSTORABLE, ResultUnavailable, text_of
 from shadowq.worker.tokens import Key, key_from_environment
@@ -34,7 +38,13 @@ LOCAL_MANAGERS = "127.0.0.1:9724,127.0.0.1:9725,127.0.0.1:9726"
 """Those of ``shadowq up``."""
 PATIENCE_S = 30.0
 ATTEMPT_S = 15.0
-"""Longer than a manager waits for a failover. A submission has it for each batch: they are stored in turn."""
+"""Longer than a manager waits for a failover. A submission has it for each batch: they may be stored in turn."""
+PART_BYTES_MAX = MESSAGE_BYTES_MAX // 2
+SUBMITTING_CALLS_MAX, SUBMITTING_BYTES_MAX = 16, 8 * MIB
+"""What one ``submit_many`` has in flight."""
+LATER_ARE_STORED = " Later tasks were stored: submit again only those whose places are not in the error's ids."
+WAIT_LINGER_S = 0.005
+"""Waits that begin within this time share a stream. Those of other threads arrive one by one."""
 
 T = TypeVar("T")
 
@@ -134,6 +144,13 @@ class _StatusWithoutResult(Status):
     result: Any = field(default=property(_refuse_result, lambda *_: None), repr=False, compare=False)
 
 
+class Wait(NamedTuple):
+    queue: str
+    task: str
+    group: str
+    is_id: bool = False
+
+
 class Counts(NamedTuple):
     waiting: int
     in_flight: int
@@ -225,33 +242,63 @@ class Client:
         return (await self.submit_many(queue, [NewTask(body, **options)]))[0]
 
     async def submit_many(self, queue: str, tasks: Iterable[NewTask]) -> list[str]:
-        """Stores any number of tasks, in order. After an error, its ``stored`` lists those that were stored."""
-        messages, ids = [task.message for task in tasks], list[str]()
-        if problem := order_problem(messages):
+        """Stores any number of tasks, many at a time. FIFO groups, dependencies and equal keys keep their order.
+
+        After an error, its ``ids`` has those that were stored.
+        """
+        return await self._submit(queue, [task.message for task in tasks], {})
+
+    async def _submit(self, queue: str, tasks: list[pb.NewTask], ids: dict[int, str]) -> list[str]:
+        """Stores the tasks whose places ``ids`` lacks, and adds them. After an error, it begins no further part."""
+        if problem := order_problem(tasks):
             raise ClientError("INVALID_ARGUMENT", ": ".join(problem))
+        chains, at_once = _chains(tasks, fifo=queue.endswith(".fifo"))
+        errors: list[ClientError] = []
+
+        async def submit_parts(chains: Iterator[list[list[int]]]) -> None:
+            try:
+                for part in (part for chain in chains for part in chain):
+                    if not errors:
+                        await self._submit_part(queue, tasks, [one for one in part if one not in ids], headers, ids)
+            except ClientError as error:
+                errors.append(error)
+
         with span("send", queue) as headers:
-            while len(ids) < len(messages):
-                await self._submit_part(queue, _next_part(messages, len(ids)), headers, ids)
-        return ids
+            await _together(map(submit_parts, [iter(chains)] * at_once))
+            if errors:
+                error = max(errors, key=lambda one: one._in_doubt)
+                error.ids = ids
+                if len(ids) > len(error.stored):
+                    error.text += LATER_ARE_STORED
+                raise error
+        return [ids[place] for place in range(len(tasks))]
 
     async def _submit_part(
-        self, queue: str, tasks: list[pb.NewTask], headers: Mapping[str, str], ids: list[str]
+        self, queue: str, tasks: list[pb.NewTask], places: list[int], headers: Mapping[str, str], ids: dict[int, str]
     ) -> None:
-        """Appends to ``ids``. What is left after an error keeps the invocation id: some of it may be stored, too."""
-        invocation, end = attempt_headers(headers.items()), len(ids) + len(tasks)
-        previous = None
-        while (first := len(ids)) < end:
-            request = pb.SubmitRequest(queue=queue, tasks=tasks[first - end :])
-            batches = math.ceil(len(request.tasks) / BATCH_MESSAGES_MAX)
+        """What is left after an error keeps the invocation id: some of it may be stored, too."""
+        invocation, previous, has_progressed = attempt_headers(headers.items()), None, False
+
+        def note_progress(error: ClientError) -> bool:
+            """Under a rate limit, other parts take this one's turns. So their progress counts, too."""
+            nonlocal has_progressed
+            news = {places[index]: one for index, one in error.ids.items() if places[index] not in ids}
+            ids.update(news)
+            return (has_progressed := bool(news) or (is_throttled(error) and len(ids) > known))
+
+        while places:
+            request = pb.SubmitRequest(queue=queue, tasks=[tasks[place] for place in places], concurrently=True)
+            batches, known = math.ceil(len(places) / BATCH_MESSAGES_MAX), len(ids)
             try:
-                ids.extend((await self._call("Submit", request, invocation, batches, previous)).ids)
+                answer = await self._call("Submit", request, invocation, batches, previous, goes_on=note_progress)
+                ids.update(zip(places, answer.ids, strict=True))
             except ClientError as error:
-                ids.extend(error.stored)
-                if not error.stored or error.retry_after_s is None:
-                    error.text = _renumbered(error.text, first)
-                    error.stored = ids
+                if not has_progressed or error.retry_after_s is None:
+                    error.text = _renumbered(error.text, places)
                     raise
                 previous = error
+            # A standard queue knows a retried batch by its distance from the end, a FIFO queue each task by its key.
+            places = list((filterfalse if queue.endswith(".fifo") else dropwhile)(ids.__contains__, places))
 
     async def _relay(self, data: bytes) -> bytes:
         return bytes((await self._call("Relay", pb.RelayRequest(data=data))).data)
@@ -289,8 +336,23 @@ class Client:
 
     async def wait(self, queue: str, task: str, *, group: str = "") -> Status:
         """Waits until the task has ended, successfully or not, and returns its final status."""
-        (last,) = [status async for status in self.watch(queue, task, group=group) if status.ended]
-        return last
+        return await self._wait(Wait(queue, task, group))
+
+    async def _wait(self, wait: Wait) -> Status:
+        """Concurrent waits share a watch, which has one group. But ids need none, and a bad name must fail alone."""
+        alike = None if wait.is_id else (wait.group, bool(is_message_id(wait.task)) or wait.task)
+        return await bundled((self.managers, wait.queue, alike), wait, self._ends, WATCHED_MAX, WAIT_LINGER_S)
+
+    async def _ends(self, waits: list[Wait]) -> AsyncIterator[tuple[int, Status]]:
+        group = waits[0].group if len({wait.group for wait in waits}) == 1 else ""
+        async for status in self.watch(waits[0].queue, *(wait.task for wait in waits), group=group):
+            for place, wait in enumerate(waits if status.ended else ()):
+                if wait.task == status.task:
+                    is_namesake = wait.group != group and status.id not in ("", wait.task)
+                    yield place, await self._wait(wait._replace(is_id=False)) if is_namesake else status
+
+    async def _wait_all(self, waits: list[Wait]) -> list[Status]:
+        return await _together(map(self._wait, waits))
 
     async def _begin_watch(self, request: pb.WatchRequest) -> tuple[Manager, Any, pb.TaskStatus]:
         async def begin(manager: Manager) -> tuple[Manager, Any, pb.TaskStatus]:
@@ -306,18 +368,27 @@ class Client:
         headers: Iterator[Headers] | None = None,
         batches: int = 1,
         previous: ClientError | None = None,
+        *,
+        goes_on: Callable[[ClientError], bool] | None = None,
     ) -> Any:
-        """``headers``: for each attempt, in turn. ``previous``: the error of the call that this one continues."""
+        """``headers``: for each attempt, in turn. ``previous``: the error of the call that this one continues.
+
+        ``goes_on`` sees each error, and says whether it is for the caller, who goes on with a new call.
+        """
         headers = headers or attempt_headers()
 
         def call(manager: Manager) -> Any:
             metadata = [*self.managers.metadata(), *next(headers)]
             return manager.methods[method](request, metadata=metadata)
 
-        return await self._with_retries(call, batches, previous)
+        return await self._with_retries(call, batches, previous, goes_on)
 
     async def _with_retries(
-        self, call: Callable[[Manager], Awaitable[T]], batches: int = 1, previous: ClientError | None = None
+        self,
+        call: Callable[[Manager], Awaitable[T]],
+        batches: int = 1,
+        previous: ClientError | None = None,
+        goes_on: Callable[[ClientError], bool] | None = None,
     ) -> T:
         managers = self.managers  # a retry that outlives its test stays with the fixture
         until_s, attempt_s = time.monotonic() + self.target.patience_s, batches * ATTEMPT_S
@@ -329,9 +400,10 @@ class Client:
             try:
                 answer = await _answer(managers, manager, attempt, call(manager), timeout_s)
             except ClientError as error:
-                if error.stored and is_throttled(error):  # the caller goes on with the rest
+                error._in_doubt |= previous is not None
+                if (is_for_caller := goes_on and goes_on(error)) and is_throttled(error):
                     await asyncio.sleep(pause_before_retry(retries, error) or 0)
-                if error.stored or (pause_s := pause_before_retry(retries, error)) is None:
+                if is_for_caller or (pause_s := pause_before_retry(retries, error)) is None:
                     if error.code == "DEADLINE_EXCEEDED" and previous is not None and is_throttled(previous):
                         raise _timed_out_after(previous) from error
                     raise
@@ -362,15 +434,32 @@ def _timed_out_after(throttled: ClientError) -> ClientError:
     return error
 
 
-def _renumbered(text: str, first: int) -> str:
-    return re.sub(r"(?<=^tasks\[)\d+", lambda place: str(first + int(place[0])), text)
+def _renumbered(text: str, places: list[int]) -> str:
+    return re.sub(r"(?<=^tasks\[)\d+", lambda index: str(places[int(index[0])]), text)
 
 
-def _next_part(tasks: list[pb.NewTask], first: int) -> list[pb.NewTask]:
-    part = tasks[first : first + SUBMIT_MAX]
-    while len(part) > 1 and sum(task.ByteSize() for task in part) > MESSAGE_BYTES_MAX // 2:
-        del part[len(part) // 2 :]
-    return part
+def _chains(tasks: list[pb.NewTask], *, fifo: bool) -> tuple[list[list[list[int]]], int]:
+    """Chains of parts, which have the places of one request's tasks; and how many chains may go at a time.
+
+    A lane is never divided between chains. So a chain has several parts only if it is one long lane.
+    """
+    shares = [max(task.ByteSize(), PART_BYTES_MAX // SUBMIT_MAX) for task in tasks]
+    lanes, share_of = lanes_of(tasks, fifo=fifo), shares.__getitem__
+    bundles = in_batches(lanes, lambda lane: sum(map(share_of, lane)), SUBMIT_MAX, PART_BYTES_MAX)
+    places = (sorted(place for lane in some for place in lane) for some in bundles)
+    chains = [in_batches(some, share_of, SUBMIT_MAX, PART_BYTES_MAX) for some in places]
+    largest = max((sum(tasks[one].ByteSize() for one in part) for chain in chains for part in chain), default=0)
+    return chains, min(len(chains), SUBMITTING_CALLS_MAX, SUBMITTING_BYTES_MAX // (largest or 1) or 1)
+
+
+async def _together[T](calls: Iterable[Awaitable[T]]) -> list[T]:
+    """Unlike ``gather``, an error ends the other calls."""
+    running = [asyncio.ensure_future(call) for call in calls]
+    try:
+        return await asyncio.gather(*running)
+    finally:
+        for one in running:
+            one.cancel()
 
 
 def _status(found: pb.TaskStatus) -> Status:

@@ -16,17 +16,15 @@ from functools import partial, update_wrapper
 from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, overload
 
 from shadowq.client.backoff import Backoff
-from shadowq.outbox import rows, transactions
 from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX
 from shadowq.text.quoting import excerpt
 from shadowq.v1 import DEPLOY_S_MAX, FUNCTION, FUNCTIONS
 from shadowq.v1.unique_keys import key_of_function
-from shadowq.worker.background_loop import call_and_await, call_and_block
 from shadowq.worker.blocking import BlockingClient
+from shadowq.worker.calls import Call, asubmit_many, submit_many
 from shadowq.worker.client import Client, NewTask, Options, redrive_policy
 from shadowq.worker.declaration_record import names_in
 from shadowq.worker.handler import DEFAULT_BACKOFF, Decoding, Handler, Mismatch, NotHere, check_function, check_range
-from shadowq.worker.in_outbox import await_until_sent, row_of, wait_until_sent
 from shadowq.worker.jobs import Job
 from shadowq.worker.queue_declarations import SCHEDULE_PREFIX, Declaration
 from shadowq.worker.serialization import Signature, json_text, read_body
@@ -81,24 +79,15 @@ class Submitter[**P, R]:
 
     def submit(self, /, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
         """Returns once the task is stored, or is part of a transaction. Raises TypeError and ClientError."""
-        task, declared = self._task(args, kwargs), self._queue.declaration()
-        if (transaction := transactions.current(self._transaction)) is not None:
-            rows.insert(transaction, [row := row_of(declared.queue, task, declared.create_with)])
-            return self.job(row.id)
-        target = self._client.target
-        for parent in task.message.after:
-            wait_until_sent(target, declared.queue, parent, task.message.group, target.patience_s)
-        return self.job(call_and_block(target, partial(declared.submit, task)))
+        return submit_many([self.prepare(*args, **kwargs)])[0]
 
     async def asubmit(self, /, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
-        task, declared = self._task(args, kwargs), self._queue.declaration()
-        if (transaction := await transactions.acurrent(self._transaction)) is not None:
-            await rows.ainsert(transaction, row := row_of(declared.queue, task, declared.create_with))
-            return self.job(row.id)
-        target = self._client.target
-        for parent in task.message.after:
-            await await_until_sent(target, declared.queue, parent, task.message.group, target.patience_s)
-        return self.job(await call_and_await(target, partial(declared.submit, task)))
+        return (await asubmit_many([self.prepare(*args, **kwargs)]))[0]
+
+    def prepare(self, /, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
+        """A call for ``shadowq.submit_many``. Raises TypeError."""
+        task = self._task(args, kwargs)
+        return Call(task, self._queue.declaration(), self._client.target, self._transaction, self.job)
 
     def job(self, task: str) -> Job[R]:
         """An earlier call, by its id or name."""

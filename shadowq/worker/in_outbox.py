@@ -16,6 +16,7 @@ from shadowq.outbox.streams import Sender
 from shadowq.protocol.errors import InvalidMessageError
 from shadowq.protocol.relaying import Row
 from shadowq.v1.attributes import attributes_of
+from shadowq.v1.order import order_problem
 from shadowq.worker.background_loop import call_and_block
 from shadowq.worker.channels import ClientError
 from shadowq.worker.client import ATTEMPT_S, Client, NewTask, Status, Target
@@ -30,8 +31,19 @@ def sender(target: Target) -> Sender:
     return lambda data: call_and_block(replace(target, patience_s=ATTEMPT_S), partial(Client._relay, data=data))
 
 
-def row_of(queue: str, task: NewTask, create_with: str = "") -> Row:
+def parents_of(tasks: list[NewTask]) -> set[tuple[str, str]]:
+    """(id or name, group) of those that they wait for."""
+    return {(parent, task.message.group) for task in tasks for parent in task.message.after}
+
+
+def rows_of(queue: str, tasks: list[NewTask], create_with: str = "") -> list[Row]:
     """Raises the ClientError that the cluster would answer with."""
+    if problem := order_problem([task.message for task in tasks]):
+        raise ClientError("INVALID_ARGUMENT", ": ".join(problem))
+    return [_row_of(queue, task, create_with) for task in tasks]
+
+
+def _row_of(queue: str, task: NewTask, create_with: str) -> Row:
     message, fifo = task.message, queue.endswith(".fifo")
     try:
         attributes = {name: value for name, _, value in attributes_of(message, fifo=fifo)}

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import batched, groupby
 from typing import Any, NoReturn, cast
 
 from shadowq.protocol.errors import ShadowQError
 from shadowq.worker.background_loop import call_and_await
 from shadowq.worker.blocking import BlockingClient
-from shadowq.worker.client import Client, Status
+from shadowq.worker.client import Client, Status, Wait
 from shadowq.worker.in_outbox import astatus_of_row, await_until_sent
 
+AWAITED_MAX = 2_000
+"""``results`` waits for so many jobs at a time."""
 MISUSE = "job.output has no value here: pass it to submit as a whole argument, or in a list of only outputs"
 
 
@@ -40,6 +44,8 @@ class Job[R_co]:
     _decode: Callable[[str], R_co] = field(repr=False, compare=False)
     _result_type: Callable[[], object] | None = field(default=None, repr=False, compare=False)
     _function: str = field(default="", repr=False, compare=False)
+    _is_id: bool = field(default=False, repr=False, compare=False)
+    """False: ``id`` may be a name."""
 
     @property
     def output(self) -> R_co:
@@ -53,7 +59,7 @@ class Job[R_co]:
 
     async def aresult(self) -> R_co:
         await await_until_sent(self._client.target, self.queue, self.id, self.group, None)
-        call = partial(Client.wait, queue=self.queue, task=self.id, group=self.group)
+        call = partial(Client._wait, wait=Wait(self.queue, self.id, self.group, self._is_id))
         return self._result_in(await call_and_await(self._client.target, call))
 
     def status(self) -> Status:
@@ -78,6 +84,18 @@ class Job[R_co]:
         if status.state != "done":
             raise TaskFailed(status)
         return self._decode(result)
+
+
+def results[R](jobs: Iterable[Job[R]], timeout_s: float | None = None) -> list[R]:
+    """The result of each job, in order. Raises as ``Job.result`` does. In ``async`` code, gather ``job.aresult()``."""
+    found, until_s = list[R](), None if timeout_s is None else time.monotonic() + timeout_s
+    for _, of_cluster in groupby(jobs, lambda job: job._client.target):
+        for some in batched(of_cluster, AWAITED_MAX, strict=False):
+            statuses = some[0]._client._wait_all(
+                [Wait(job.queue, job.id, job.group, job._is_id) for job in some], until_s
+            )
+            found += map(Job._result_in, some, statuses, strict=True)
+    return found
 
 
 class Output:

@@ -68,14 +68,15 @@ class Declaration:
         record = Record.of(attributes)
         return self._hash in record.history[:-1] and self._hash not in record.origins.get(function, ())
 
-    async def submit(self, task: NewTask, client: Client) -> str:
+    async def submit(self, tasks: list[NewTask], client: Client) -> list[str]:
+        messages, ids = [task.message for task in tasks], dict[int, str]()
         try:
-            return (await client.submit_many(self.queue, [task]))[0]
+            return await client._submit(self.queue, messages, ids)
         except ClientError as error:
             if error.code != "NOT_FOUND":
                 raise
         await self._create(client)
-        return (await client.submit_many(self.queue, [task]))[0]
+        return await client._submit(self.queue, messages, ids)
 
     async def apply(self, client: Client, *, force: bool = False, stays: bool = False) -> None:
         """``force`` applies outdated code, too. Later declarations are forgotten, so they can be deployed again.

@@ -1,24 +1,28 @@
 """Submit: up to a hundred tasks in one call.
 
-Model: all are checked first. Then they are sent in SQS's batches, one after the other, so that each finds those that
-it waits for. To a retry, each batch is a call of its own: those that were stored give their ids, the others are sent.
+Model: all are checked first. Then they are sent in SQS's batches. Those of one *chain* go one after the other, so that
+each finds those that it waits for. If the client allows it, there are several chains, which go at the same time.
+To a retry, each batch is a call of its own: those that were stored give their ids, the others are sent.
+Invariant: every release cuts the same batches for a standard queue, or it would not know another's attempts.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from hashlib import sha256
+from itertools import takewhile
 
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.overload.fair_queue import SENDS
 from distribution_manager.frontends.calls.callers import Call, Caller
-from distribution_manager.frontends.calls.errors import CallError, check_range, invalid, refused
+from distribution_manager.frontends.calls.errors import CallError, Code, check_range, invalid, refused
 from distribution_manager.frontends.grpc.codec import content_of, invalid_task
 from distribution_manager.service.dependencies import dependency_problems
 from distribution_manager.service.errors import OverloadedError
-from distribution_manager.service.results import RefusalReason
+from distribution_manager.service.results import RefusalReason, SentMessage
 from distribution_manager.service.retry_headers import NO_INVOCATION, Invocation, invocation_of
 from shadowq.protocol.batches import in_batches
 from shadowq.protocol.commands import FIRST_ATTEMPT, Content, encode
@@ -28,11 +32,12 @@ from shadowq.protocol.message_rules import content_bytes
 from shadowq.protocol.task_options import DEPENDENCIES_MAX
 from shadowq.v1 import SUBMIT_MAX
 from shadowq.v1 import tasks_pb2 as pb
-from shadowq.v1.order import order_problem
+from shadowq.v1.order import lanes_of, order_problem
 
 
 async def submit(caller: Caller, request: pb.SubmitRequest, metadata: Mapping[str, str]) -> pb.SubmitResponse:
-    ids: list[str] = []
+    ids: dict[int, str] = {}
+    errors: list[CallError] = []
     spans, attempts, key = caller.gate.spans, caller.gate.queues.refused_attempts, caller.principal.access_key_id
 
     @contextlib.contextmanager
@@ -42,8 +47,9 @@ async def submit(caller: Caller, request: pb.SubmitRequest, metadata: Mapping[st
         except OverloadedError as error:
             raise attempts.refuse(error, metadata, key) from None
 
-    async def send(call: Call, queue: QueueMetadata, batch: list[Content]) -> None:
-        invocation = _invocation(caller, metadata, batch, len(request.tasks) - len(ids))
+    async def send(call: Call, queue: QueueMetadata, places: list[int]) -> None:
+        batch = [contents[place] for place in places]
+        invocation = _invocation(caller, metadata, batch, len(contents) - places[0])
         if is_retry := invocation[1] > FIRST_ATTEMPT:
             attempts.begin_retry(metadata, key)
         try:
@@ -52,31 +58,64 @@ async def submit(caller: Caller, request: pb.SubmitRequest, metadata: Mapping[st
             if is_retry:
                 attempts.withdraw_retry(metadata, key)
             raise
-        for content, outcome in zip(batch, outcomes, strict=True):
-            if isinstance(outcome, InvalidMessageError):
-                raise invalid_task(len(ids), outcome)
-            if isinstance(outcome, RefusalReason):
-                raise refused(outcome)
-            ids.append(outcome.message_id)
-            call.used.sent += 1
-            call.used.sent_bytes += content_bytes(content)
+        for place, outcome in zip(places, outcomes, strict=True):
+            if isinstance(outcome, SentMessage):
+                ids[place] = outcome.message_id
+                call.used.sent += 1
+                call.used.sent_bytes += content_bytes(contents[place])
+        for place, outcome in zip(places, outcomes, strict=True):
+            if not isinstance(outcome, SentMessage):
+                raise refused(outcome) if isinstance(outcome, RefusalReason) else invalid_task(place, outcome)
 
-    try:
-        with caller.call("SendMessage") as call, judging_refusals():
-            queue = await call.queue(request.queue)
-            is_new = attempts.is_new(metadata, key)
-            await call.wait_turn(SENDS, min(len(request.tasks), SUBMIT_MAX), request.ByteSize(), is_new=is_new)
-            with spans.submit(call.record, caller.parent) if spans else contextlib.nullcontext(caller.parent) as span:
-                contents = await _checked(caller, queue, request.tasks, span.x_ray if span else "", metadata)
-                first, *others = in_batches(contents, content_bytes, BATCH_MESSAGES_MAX, MESSAGE_BYTES_MAX)
-                await send(call, queue, first)
-        for batch in others:
-            with caller.call("SendMessage") as call:
-                await send(call, await call.queue(request.queue), batch)
-    except CallError as error:
-        error.stored = ids
-        raise
-    return pb.SubmitResponse(ids=ids)
+    async def send_in_turn(batches: list[list[int]]) -> None:
+        try:
+            for batch in batches:
+                with caller.call("SendMessage") as call:
+                    await send(call, await call.queue(request.queue), batch)
+        except CallError as error:
+            errors.append(error)
+
+    async with asyncio.TaskGroup() as chains:
+        try:
+            with caller.call("SendMessage") as call, judging_refusals():
+                queue = await call.queue(request.queue)
+                is_new = attempts.is_new(metadata, key)
+                await call.wait_turn(SENDS, min(len(request.tasks), SUBMIT_MAX), request.ByteSize(), is_new=is_new)
+                parent = caller.parent
+                with spans.submit(call.record, parent) if spans else contextlib.nullcontext(parent) as span:
+                    contents = await _checked(caller, queue, request.tasks, span.x_ray if span else "", metadata)
+                    (first, *rest), *others = _chains(request, contents, fifo=queue.fifo)
+                    for chain in others:
+                        attempts.begin_retry(metadata, key)  # A refusal of the first batch says nothing about it.
+                        chains.create_task(send_in_turn(chain))
+                    await send(call, queue, first)
+            await send_in_turn(rest)
+        except CallError as error:
+            errors.append(error)
+    if errors:
+        raise _failure(errors, ids, with_gaps=request.concurrently)
+    return pb.SubmitResponse(ids=[ids[place] for place in sorted(ids)])
+
+
+def _failure(errors: list[CallError], ids: dict[int, str], *, with_gaps: bool) -> CallError:
+    failure = max(errors, key=lambda one: one.code is Code.UNAVAILABLE)  # Its batch may be stored.
+    listed = [ids.get(place, "") for place in range(max(ids, default=-1) + 1)]
+    failure.stored = listed if with_gaps else list(takewhile(bool, listed))
+    return failure
+
+
+def _chains(request: pb.SubmitRequest, contents: list[Content], *, fifo: bool) -> list[list[list[int]]]:
+    """Each is a list of batches, which have the places of their tasks."""
+
+    def batches(places: Iterable[int]) -> list[list[int]]:
+        return in_batches(places, lambda place: content_bytes(contents[place]), BATCH_MESSAGES_MAX, MESSAGE_BYTES_MAX)
+
+    lanes = lanes_of(request.tasks, fifo=fifo) if request.concurrently else []
+    if fifo and lanes:
+        bundles = in_batches(lanes, len, BATCH_MESSAGES_MAX, BATCH_MESSAGES_MAX)
+        return [batches(sorted(place for lane in some for place in lane)) for some in bundles]
+    whole = batches(range(len(contents)))
+    return [[batch] for batch in whole] if len(lanes) == len(contents) else [whole]
 
 
 async def _checked(
