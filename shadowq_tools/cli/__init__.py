@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from importlib import import_module
 
 from shadowq.text.terminal import fail
+from shadowq_tools.cli import program
 from shadowq_tools.cli.arguments import PROGRAMS
 
 __all__ = ["main"]
@@ -18,9 +19,6 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         if arguments and arguments[0] in PROGRAMS:
             return int(import_module(PROGRAMS[arguments[0]]).main(arguments[1:]))
-        # this import takes half a second, and Ctrl-C may come during it
-        from shadowq_tools.cli import program  # noqa: PLC0415
-
         return program.main(arguments)
     except KeyboardInterrupt:
         return fail("interrupted")

@@ -15,14 +15,13 @@ import time
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
 from shadowq.admin.status import Health
 from shadowq.client.admin import RENEW, AdminClient, ClusterError
 from shadowq.client.roll_call import ANSWER_S
-from shadowq.net.certificates import client_tls, file_end_s
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.protocol.addresses import parse_address
 from shadowq.settings import variable, variable_name
@@ -30,8 +29,9 @@ from shadowq.text.terminal import notify
 from shadowq_tools import verdict_texts
 from shadowq_tools.cli.arguments import DATA_DEFAULT, Run, add_local_command, as_options, whole_number
 from shadowq_tools.cli.context_file import load_contexts
-from shadowq_tools.local_cluster.cluster import LocalCluster
-from shadowq_tools.local_cluster.status import running_managers
+
+if TYPE_CHECKING:
+    from shadowq_tools.local_cluster.cluster import LocalCluster
 
 TLS_FILES: Final = ("tls_ca", "tls_cert", "tls_key")
 VARIABLES: Final = {
@@ -146,6 +146,8 @@ class ChosenCluster:
 
     def local(self) -> LocalCluster:
         """Raises ClusterError."""
+        from shadowq_tools.local_cluster.cluster import LocalCluster  # noqa: PLC0415 - slow
+
         try:
             return LocalCluster.attach(self.data)
         except ClusterError as error:
@@ -172,8 +174,11 @@ class ChosenCluster:
 
     def _expiry_hint(self) -> str:
         """A manager does not say why it refuses our certificate."""
-        own = self.settings.get("tls_cert")
-        if own and file_end_s(Path(own.value)) < time.time():
+        if not (own := self.settings.get("tls_cert")):
+            return ""
+        from shadowq.net.certificates import file_end_s  # noqa: PLC0415 - slow
+
+        if file_end_s(Path(own.value)) < time.time():
             again = "A colleague gets a new one from shadowq operators remove, and add --files"
             return f"{own.value} ({own.source}) has expired: renew it; {RENEW}. {again}"
         return ""
@@ -210,6 +215,8 @@ class ChosenCluster:
             if cert is not None:
                 raise ClusterError(f"{cert.source} needs --tls-ca, the CA of the managers' certificates")
             return None
+        from shadowq.net.certificates import client_tls  # noqa: PLC0415 - slow
+
         try:
             return client_tls(*(setting.value for setting in (ca, cert, key) if setting is not None))
         except OSError as error:
@@ -259,6 +266,9 @@ def admin_client(options: argparse.Namespace, *, tells_age: bool = True) -> Admi
             notify(text)
 
     cluster = choose_cluster(options)
-    patient = cluster.is_local and bool(running_managers(cluster.local()))
+    if patient := cluster.is_local:
+        from shadowq_tools.local_cluster.status import running_managers  # noqa: PLC0415 - slow
+
+        patient = bool(running_managers(cluster.local()))
     answer_s = min(getattr(options, "connect_timeout_s", 0), CONNECT_TIMEOUT_S_MAX) or ANSWER_S
     return cluster.admin().with_roll_call(answer_s, patient=patient, on_answer=tell_age)

@@ -1,8 +1,8 @@
 """The command ``shadowq``.
 
-Model: each module in GROUPS has a group of commands. Its ``add_commands`` adds them to argparse's subparsers. A command
-is a function from parsed arguments to an exit status. Long work sets their ``goes_on``: what people must know after
-Ctrl-C.
+Model: each module in MODULES has a group of commands. Its ``add_commands`` adds them to argparse's subparsers. Only the
+module of the given command is imported. A command is a function from parsed arguments to an exit status. Long work sets
+their ``goes_on``: what people must know after Ctrl-C.
 """
 
 from __future__ import annotations
@@ -10,64 +10,22 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Sequence
+from importlib import import_module
 
 from shadowq.protocol.errors import ConfigError, ShadowQError
 from shadowq.text.terminal import FAILED, fail
 from shadowq.version import PROGRAM
-from shadowq_tools.cli.access import encryption, keys, operators, policy
-from shadowq_tools.cli.local import local_cluster, local_processes
-from shadowq_tools.cli.maintenance import evacuation, init, queue_moves, scrub, upgrade
-from shadowq_tools.cli.monitoring import consumers, doctor, geography, operation_log, top, usage, why
-from shadowq_tools.cli.overview import OverviewParser
-from shadowq_tools.cli.processes import proxy, run_manager
-from shadowq_tools.cli.queues import bridge, history, managing, messages, migrate, outbox, pause, shards, topics
-from shadowq_tools.cli.recovery import backup, drill, recover, rollbacks
-from shadowq_tools.cli.setup import completion, context_commands
+from shadowq_tools.cli.overview import PURPOSES, OverviewParser
 
-GROUPS = (
-    local_cluster,
-    local_processes,
-    doctor,
-    why,
-    top,
-    consumers,
-    usage,
-    context_commands,
-    init,
-    upgrade,
-    scrub,
-    encryption,
-    backup,
-    recover,
-    rollbacks,
-    queue_moves,
-    shards,
-    evacuation,
-    drill,
-    managing,
-    topics,
-    messages,
-    pause,
-    operation_log,
-    history,
-    bridge,
-    outbox,
-    migrate,
-    geography,
-    keys,
-    operators,
-    policy,
-    run_manager,
-    proxy,
-    completion,
-)
+MODULES = {name: module for commands in PURPOSES.values() for name, (module, _) in commands.items()}
 FILE_NAMES = frozenset({"place", "scenario", "config"})
 """Arguments that are no Path, but may name a file. Such a name can have any bytes."""
 
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Returns the exit status. Handles KeyboardInterrupt only for commands that have set ``goes_on``."""
-    parser = build_parser()
+    argv = sys.argv[1:] if argv is None else argv
+    parser = build_parser(argv[0] if argv else "--help")
     options = parser.parse_args(argv)
     for name, value in vars(options).items():
         if name not in FILE_NAMES and not _is_unicode(value):
@@ -93,9 +51,11 @@ def _is_unicode(value: object) -> bool:
     return not isinstance(value, str) or not any("\ud800" <= one <= "\udfff" for one in value)
 
 
-def build_parser() -> OverviewParser:
+def build_parser(first: str = "") -> OverviewParser:
+    """It has the commands that a line with this first argument needs. Completion and a wrong one need all."""
     parser = OverviewParser(prog="shadowq", description="Geo-replicated queues, with an SQS endpoint in every region.")
     parser.add_argument("--version", action="version", version=PROGRAM)
-    for group in GROUPS:
-        group.add_commands(parser.commands)
+    needed = [MODULES[first]] if first in MODULES and first != "completion" else dict.fromkeys(MODULES.values())
+    for module in () if first in ("-h", "--help", "--version") else needed:
+        import_module(f"shadowq_tools.cli.{module}").add_commands(parser.commands)
     return parser
