@@ -36,7 +36,35 @@ __all__ = [
 ]
 
 if TYPE_CHECKING:
-    from shadowq.worker import *  # noqa: F403 - the same names
+    from shadowq.worker import (
+        Backoff,
+        BlockingClient,
+        Call,
+        Client,
+        ClientError,
+        ConversionWarning,
+        Counts,
+        Fail,
+        Failure,
+        Function,
+        Job,
+        NewTask,
+        Next,
+        Queue,
+        ResultUnavailable,
+        Retry,
+        Snooze,
+        Status,
+        Task,
+        TaskFailed,
+        Worker,
+        asubmit_many,
+        current_task,
+        redrive_policy,
+        results,
+        submit_many,
+        watch_token,
+    )
 else:
 
     def __getattr__(name: str) -> object:

@@ -13,7 +13,7 @@ import sqlalchemy
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
-from shadowq import BlockingClient, Client, ClientError, TaskFailed, Worker, outbox
+from shadowq import BlockingClient, Client, ClientError, TaskFailed, Worker, asubmit_many, outbox, results, submit_many
 from shadowq.outbox import rows
 from shadowq.protocol.errors import ConfigError
 from shadowq_tools.local_cluster.ports import free_ports
@@ -122,6 +122,17 @@ async def test_sqlite_in_memory_is_relayed_on_its_own_connection(shadowq, shop):
             shop.double.using(transaction=connection).submit(6)
         await shop.app.drain()
         assert (await job.aresult(), sorted(shop.ran)) == (10, [5, 6])
+
+
+async def test_many_calls_share_their_transaction(shadowq, db, shop):
+    with db.transaction() as connection:
+        double = shop.double.using(transaction=connection)
+        jobs = submit_many(map(double.prepare, range(2))) + await asubmit_many(map(double.prepare, range(2, 4)))
+        with pytest.raises(ValueError, match="must share"):
+            submit_many([double.prepare(4), shop.double.prepare(5)])
+    assert len(db.waiting()) == 4
+    await shop.app.drain()
+    assert results(jobs) == [0, 2, 4, 6]
 
 
 def test_a_submit_needs_no_cluster_and_its_job_waits_in_the_outbox(db, shop):

@@ -1,0 +1,225 @@
+"""Many tasks, submitted or awaited together."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+from distribution_manager.frontends.grpc import tasks_service
+from distribution_manager.service.errors import QueueUnavailableError
+from distribution_manager.service.queue_service import QueueService
+from shadowq import (
+    BlockingClient,
+    Client,
+    ClientError,
+    Fail,
+    NewTask,
+    TaskFailed,
+    Worker,
+    asubmit_many,
+    results,
+    submit_many,
+)
+from shadowq.v1 import tasks_pb2 as pb
+from shadowq.v1.order import lanes_of
+from shadowq.worker.client import PART_BYTES_MAX, SUBMITTING_BYTES_MAX, SUBMITTING_CALLS_MAX, _chains
+
+pytestmark = pytest.mark.usefixtures("shadowq")
+
+app = Worker()
+
+
+@app.queue("bulk").task()
+async def double(number: int) -> int:
+    if number < 0:
+        raise Fail("negative")
+    return 2 * number
+
+
+@pytest.fixture
+def around_sends(monkeypatch):
+    """Installs ``wrapper(bodies, send)`` around each batch that the manager stores."""
+    send = QueueService.send
+
+    def install(wrapper):
+        async def wrapped(service, queue, batch, *others):
+            return await wrapper([one.body for one in batch], lambda: send(service, queue, batch, *others))
+
+        monkeypatch.setattr(QueueService, "send", wrapped)
+
+    return install
+
+
+@pytest.fixture
+def requests(monkeypatch):
+    counts, read = Counter(), tasks_service._read_first
+
+    async def counted(context, kind):
+        counts[kind] += 1
+        return await read(context, kind)
+
+    monkeypatch.setattr(tasks_service, "_read_first", counted)
+    return counts
+
+
+@pytest.mark.parametrize(("queue", "groups"), [("q", 1), ("q.fifo", 1000), ("q.fifo", 100)])
+async def test_all_batches_of_a_thousand_tasks_are_in_flight_at_once(client, shadowq, around_sends, queue, groups):
+    barrier = asyncio.Barrier(100)
+
+    async def wait_for_all(bodies, send):
+        await barrier.wait()
+        return await send()
+
+    await client.create_queue("q.fifo")
+    around_sends(wait_for_all)
+    tasks = [NewTask(f"ü{n}", group=str(n % groups), unique_key=str(n)) for n in range(1000)]
+    ids = await client.submit_many(queue, tasks)
+    stored = {one["MessageId"]: one["Body"] for one in shadowq.messages(queue)}
+    assert [stored[one] for one in ids] == [f"ü{n}" for n in range(1000)]
+
+
+async def test_fifo_groups_keep_their_order_through_delays_and_lost_answers(client, shadowq, around_sends):
+    calls = []
+
+    async def disturb(bodies, send):
+        calls.append(bodies)
+        number = len(calls)
+        await asyncio.sleep(0.02 * (number % 3))
+        sent = await send()
+        if number % 7 == 0:
+            raise QueueUnavailableError("the outcome is unknown")
+        return sent
+
+    await client.create_queue("q.fifo")
+    around_sends(disturb)
+    groups = [n % 2 and n % 17 for n in range(300)]
+    async with Client(shadowq.grpc) as patient:
+        await patient.submit_many("q.fifo", [NewTask(n, group=str(groups[n]), unique_key=str(n)) for n in range(300)])
+    stored = [int(one["Body"]) for one in shadowq.messages("q.fifo")]
+    assert sorted(stored, key=groups.__getitem__) == sorted(range(300), key=groups.__getitem__)
+
+
+async def test_a_task_follows_the_one_that_it_names(client):
+    tasks = [NewTask(n, name=f"t{n}", after=[f"t{n - 120}"] if n >= 120 else []) for n in range(240)]
+    await client.submit_many("q", tasks)
+    assert await client.counts("q") == (120, 0, 120)
+
+
+def test_lanes():
+    options = [
+        {"name": "a"},
+        {"name": "b"},
+        {"after": "a"},
+        {"after": "older"},
+        *[{"group": "g", "unique_key": "k"}] * 2,
+    ]
+    tasks = [NewTask("x", **one).message for one in options]
+    assert lanes_of(tasks, fifo=False) == [[0, 2], [1], [3], [4, 5]]
+    assert lanes_of(tasks, fifo=True) == [[0, 1, 2, 3], [4, 5]]
+
+
+@pytest.mark.parametrize(("count", "characters"), [(10_000, 1), (300, 50_000), (30, 500_000)])
+def test_what_is_in_flight_is_bounded(count, characters):
+    task = NewTask("ü" * characters).message
+    chains, at_once = _chains([task] * count, fifo=False)
+    largest = max(len(part) for chain in chains for part in chain) * task.ByteSize()
+    assert largest <= PART_BYTES_MAX
+    assert at_once * largest <= SUBMITTING_BYTES_MAX
+    assert 1 < at_once <= SUBMITTING_CALLS_MAX
+
+
+async def test_an_error_says_which_tasks_are_stored(client, shadowq, around_sends):
+    async def fail_one_batch(bodies, send):
+        if "30" in bodies:
+            raise QueueUnavailableError("no quorum")
+        return await send()
+
+    around_sends(fail_one_batch)
+    async with Client(shadowq.grpc, patience_s=0) as hasty:
+        with pytest.raises(ClientError, match=r"^UNAVAILABLE.*Later tasks were stored") as caught:
+            await hasty.submit_many("q", map(NewTask, range(200)))
+    assert caught.value.ids == {int(one["Body"]): one["MessageId"] for one in shadowq.messages("q")}
+    assert (len(caught.value.ids), len(caught.value.stored)) == (190, 30)
+
+
+async def test_a_refused_task_is_named_by_its_place_in_the_whole(client, shadowq):
+    with pytest.raises(ClientError, match=r"^INVALID_ARGUMENT: tasks\[150\]") as caught:
+        await client.submit_many("q", [NewTask(n, priority=9 if n == 150 else 3) for n in range(250)])
+    assert caught.value.ids == {int(one["Body"]): one["MessageId"] for one in shadowq.messages("q")}
+
+
+async def test_other_clients_get_the_order_that_they_know(client, around_sends):
+    seen = []
+
+    async def fail_the_second(bodies, send):
+        seen.append(bodies[0])
+        if len(seen) == 2:
+            raise QueueUnavailableError("no quorum")
+        return await send()
+
+    around_sends(fail_the_second)
+    with pytest.raises(ClientError) as caught:
+        await client._call("Submit", pb.SubmitRequest(queue="q", tasks=[{"body": str(n)} for n in range(50)]))
+    assert (seen, list(caught.value.ids)) == (["0", "10"], [*range(10)])
+
+
+async def test_functions_are_submitted_and_awaited_together(requests):
+    assert submit_many([]) == results([]) == []
+    jobs = submit_many(double.using(group=f"g{n}").prepare(n) for n in range(110))
+    jobs += await asubmit_many(map(double.prepare, range(110, 120)))
+    with pytest.raises(TimeoutError):
+        results(jobs, timeout_s=0)
+    await app.drain()
+    assert results(jobs) == [2 * n for n in range(120)]
+    requests.clear()
+    assert results(jobs * 2) == [2 * n for n in range(120)] * 2
+    assert requests == {pb.WatchRequest: 3}
+
+
+async def test_gathered_submits_share_requests_but_not_errors(shadowq, requests):
+    await double.asubmit(0)
+    requests.clear()
+    await asyncio.gather(*map(double.asubmit, range(200)))
+    assert requests == {pb.SubmitRequest: 2}
+    calls = [double.using(priority=9 if n == 103 else 3).asubmit(n) for n in range(105)]
+    outcomes = await asyncio.gather(*calls, return_exceptions=True)
+    assert str(outcomes.pop(103)).startswith("INVALID_ARGUMENT: tasks[0]")
+    assert len({job.id for job in outcomes}) + 201 == len(shadowq.messages("bulk")) == 305
+
+
+async def test_gathered_submits_in_doubt_are_not_sent_again(shadowq, around_sends):
+    async def lose_an_answer(bodies, send):
+        sent = await send()
+        if len(bodies) < 10:
+            raise QueueUnavailableError("the outcome is unknown")
+        return sent
+
+    await double.asubmit(0)
+    around_sends(lose_an_answer)
+    hasty = double.using(client=BlockingClient(patience_s=0))
+    outcomes = await asyncio.gather(*map(hasty.asubmit, range(15)), return_exceptions=True)
+    assert [isinstance(one, ClientError) for one in outcomes] == [False] * 10 + [True] * 5
+    assert len(shadowq.messages("bulk")) == 16
+
+
+async def test_each_gathered_result_has_its_own_end():
+    late, given_up = double.using(delay=3600).submit(1), double.using(delay=3600).submit(2)
+    good, bad = double.submit(3), double.submit(-1)
+    await app.drain()
+    jobs = late, given_up, good, bad, double.job("no name")
+    waits = [asyncio.create_task(job.aresult()) for job in jobs]
+    assert await waits[2] == 6
+    waits[1].cancel()
+    assert not waits[0].done()
+    await late.acancel()
+    outcomes = await asyncio.gather(*waits, return_exceptions=True)
+    assert list(map(type, outcomes)) == [TaskFailed, asyncio.CancelledError, int, TaskFailed, ClientError]
+
+
+async def test_a_name_may_be_another_task_s_id():
+    first, other = double.using(group="a").submit(1), double.using(group="b").submit(2)
+    double.using(name=first.id).submit(3)
+    await app.drain()
+    assert results([first, other, double.job(first.id)]) == [2, 4, 6]
