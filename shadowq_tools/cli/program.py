@@ -25,7 +25,7 @@ FILE_NAMES = frozenset({"place", "scenario", "config"})
 def main(argv: Sequence[str] | None = None) -> int:
     """Returns the exit status. Handles KeyboardInterrupt only for commands that have set ``goes_on``."""
     argv = sys.argv[1:] if argv is None else argv
-    parser = build_parser(argv[0] if argv else "--help")
+    parser = build_parser(argv[0] if argv else "")
     options = parser.parse_args(argv)
     for name, value in vars(options).items():
         if name not in FILE_NAMES and not _is_unicode(value):
