@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 __all__ = [
     "Backoff",
     "BlockingClient",
+    "Call",
     "Client",
     "ClientError",
     "ConversionWarning",
@@ -26,8 +27,11 @@ __all__ = [
     "Task",
     "TaskFailed",
     "Worker",
+    "asubmit_many",
     "current_task",
     "redrive_policy",
+    "results",
+    "submit_many",
     "watch_token",
 ]
 
@@ -35,6 +39,7 @@ if TYPE_CHECKING:
     from shadowq.worker import (
         Backoff,
         BlockingClient,
+        Call,
         Client,
         ClientError,
         ConversionWarning,
@@ -53,8 +58,11 @@ if TYPE_CHECKING:
         Task,
         TaskFailed,
         Worker,
+        asubmit_many,
         current_task,
         redrive_policy,
+        results,
+        submit_many,
         watch_token,
     )
 else:
