@@ -114,9 +114,10 @@ class QueueFinder(ShardCalls):
         ids, deleted = self._directory.queue_ids, self._directory.tombstones
         return (name for name in self._directory.queue_names(first) if ids.get(name) not in deleted)
 
-    def dead_letter_sources(self, name: str) -> list[QueueMetadata]:
-        """The queues whose dead-letter queue has this name, by name."""
-        return [queue for queue in self.list_queues() if dead_letter_queue(queue) == name]
+    def dead_letter_sources(self, name: str, first: str = "") -> Iterator[QueueMetadata]:
+        """The queues from ``first`` on whose dead-letter queue has this name, by name."""
+        found = filter(None, map(self._directory.queue, self.queue_names(first)))
+        return (queue for queue in found if dead_letter_queue(queue) == name)
 
     def dead_letter_subscribers(self, name: str) -> list[QueueMetadata]:
         """The queues whose subscriptions have the dead-letter queue of this name."""

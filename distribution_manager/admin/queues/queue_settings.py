@@ -45,7 +45,8 @@ class QueueSettingsApi(Handlers):
         queue = self._core.directory.queue(name)
         if queue is None:
             raise RefusalError(404, f"there is no {'' if is_topic(name) else 'queue '}{excerpt(name)}")
-        subscribers, sources = subscribers_of(queue.attributes.get(COPY_TO, "")), self._queues.dead_letter_sources(name)
+        subscribers = subscribers_of(queue.attributes.get(COPY_TO, ""))
+        sources = list(self._queues.dead_letter_sources(name))
         bodies, access = call.query.get("bodies") == "1", self._queues.access
         return {
             "id": queue.queue_id,

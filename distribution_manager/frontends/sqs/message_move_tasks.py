@@ -63,7 +63,7 @@ async def start_message_move_task(call: Call, request: StartMessageMoveTaskReque
     source = await _queue(call, request.source_arn, "SourceArn")
     for operation in ("ReceiveMessage", "DeleteMessage", "GetQueueAttributes"):
         call.check_permission(source.name, source, operation)
-    destinations = call.queues.dead_letter_sources(source.name) + call.queues.dead_letter_subscribers(source.name)
+    destinations = [*call.queues.dead_letter_sources(source.name), *call.queues.dead_letter_subscribers(source.name)]
     if not destinations:
         raise invalid_parameter("Source queue must be configured as a Dead Letter Queue.")
     if request.destination_arn:

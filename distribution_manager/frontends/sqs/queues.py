@@ -161,8 +161,8 @@ async def list_dead_letter_source_queues(
     call: Call, request: ListDeadLetterSourceQueuesRequest
 ) -> ListDeadLetterSourceQueuesResult:
     queue = await call.queue(request.queue_url)
-    sources = [source.name for source in call.queues.dead_letter_sources(queue.name)]
-    names, token = _page(sources, request.next_token, request.max_results)
+    sources = call.queues.dead_letter_sources(queue.name, decode_token(request.next_token or ""))
+    names, token = _page((source.name for source in sources), request.next_token, request.max_results)
     return ListDeadLetterSourceQueuesResult([call.queue_url(name) for name in names], token)
 
 
