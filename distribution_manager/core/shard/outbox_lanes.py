@@ -14,9 +14,14 @@ from math import inf
 
 from distribution_manager.core.consensus.replication_and_commit import Replication
 from distribution_manager.core.environment import Environment
-from distribution_manager.core.limits import COPIES_PER_DELIVERY_MAX, COPIES_SETTLED_AFTER_MS, OUTBOX_RETRY_MS
+from distribution_manager.core.limits import (
+    COPIES_PER_DELIVERY_MAX,
+    COPIES_SETTLED_AFTER_MS,
+    COPIES_UNDER_WAY_BYTES_MAX,
+    OUTBOX_RETRY_MS,
+)
 from distribution_manager.core.shard.sequencer import Sequencer
-from shadowq.protocol.commands import NO_END, Cause, OutboxMessage, Settle, ShardKey, Summary
+from shadowq.protocol.commands import NO_END, Cause, OutboxMessage, Settle, ShardKey, Summary, weight_bytes
 from shadowq.protocol.node_messages import Answered, Ask
 
 
@@ -28,6 +33,7 @@ class Lane:
     """The last number that each shard of the target has committed since then, and where in its log."""
     requests: int = 0
     """Accepts that are not answered."""
+    size_bytes: int = 0
     retry_ms: int = 0
     """A delivery that has not ended by then begins again, once those are answered."""
     may_have_more: bool = False
@@ -53,17 +59,21 @@ class OutboxLanes:
         self._unsettled: dict[str, int] = {}
         self._causes: dict[ShardKey, int] = {}
         self._settle_ms = inf
+        self._swept = (0, 0)
+        """The seq and the time of the last look at all lanes. Many deliveries may end at once."""
 
     def attend(self, summary: Summary) -> None:
         """Does what is due. ``summary``: the queue's newest state."""
         now_ms, acting = self._env.now.monotonic_ms, self._replication.acting
         if now_ms >= self._settle_ms:
             self._log_settle()
-        self._forget_settled(summary.seq)
+        if self._swept != (summary.seq, now_ms):
+            self._swept = summary.seq, now_ms
+            self._forget_settled(summary.seq)
         if summary.lanes is None or not acting:
             return
         has_news = self._must_read or summary.lanes.next > self._read_below
-        if now_ms >= self._read_again_ms or (has_news and self._asked != acting):
+        if now_ms >= self._read_again_ms or (has_news and self._asked != acting and self._has_room(now_ms)):
             after = {}
             for target, lane in self.lanes.items():
                 lane.may_have_more = self._is_busy(lane)
@@ -77,6 +87,10 @@ class OutboxLanes:
         """When ``attend`` has something to do, on the monotonic clock."""
         may_read = summary.lanes is not None and self._replication.acting
         return min(self._settle_ms, self._read_again_ms if may_read else inf)
+
+    def _has_room(self, now_ms: int) -> bool:
+        under_way = (lane.size_bytes for lane in self.lanes.values() if lane.requests and now_ms < lane.retry_ms)
+        return sum(under_way) < COPIES_UNDER_WAY_BYTES_MAX
 
     def _is_busy(self, lane: Lane) -> bool:
         return lane.requests > 0 or lane.awaits_settle or self._env.now.monotonic_ms < lane.retry_ms
@@ -107,7 +121,8 @@ class OutboxLanes:
             elif message.number > lane.through:
                 runs.setdefault(message.target, []).append(message)
         self._read_again_ms = self._env.now.monotonic_ms + OUTBOX_RETRY_MS
-        for target in runs:
+        for target, run in runs.items():
+            self.lanes[target].size_bytes = weight_bytes([one.content for one in run])
             self.lanes[target].retry_ms = self._read_again_ms
         return list(runs.values())
 

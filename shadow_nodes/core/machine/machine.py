@@ -539,10 +539,13 @@ class Machine:
             yield from (copy_for(target, message, self.unix_offset_ms) for target in outbox.targets_of(message))
 
     def read_lanes(self, after: Mapping[str, int], limit: int) -> tuple[int, Iterator[OutboxMessage]]:
-        """See ``Outbox.fronts``. Returns how many messages there are, or more than ``limit``, and the first of them."""
+        """See ``Outbox.fronts``. Returns a count and the first messages. If more wait, the count is higher."""
         held = dict.fromkeys(self.settings.held_targets, NO_END)
-        found = list(islice(self._state.outbox.fronts({**after, **held}), limit + 1))
-        return len(found), (copy_for(target, whole(one), self.unix_offset_ms) for target, one in found[:limit])
+        has_others, fronts = self._state.outbox.fronts({**after, **held})
+        found = list(islice(fronts, limit + 1))
+        return len(found) + has_others, (
+            copy_for(target, whole(one), self.unix_offset_ms) for target, one in found[:limit]
+        )
 
     def outbox_targets(self) -> set[str]:
         return set(self._state.outbox.lanes)

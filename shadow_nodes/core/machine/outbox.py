@@ -41,7 +41,9 @@ KEPT_BYTES_MAX = 512
 """A content of up to this size stays in memory: a reference would take nearly as much."""
 ENCODED_AT_ONCE_BYTES_MAX = 4 * MIB
 """If a checkpoint has more contents for the outbox, the store makes their rows while it writes them."""
-SHARED_RECIPIENTS_MAX = 256
+SHARED_LISTS_MAX, SHARED_RECIPIENTS_MAX = 256, 8_192
+LANES_PER_READ_MAX = 100
+"""The owner begins a delivery for each lane of a read, before it does any other work."""
 RECIPIENT_BYTES = 200
 """Each recipient adds about this much to a message's rows."""
 
@@ -209,15 +211,20 @@ class Outbox:
         """Their contents may be stored ones."""
         return [self.messages[one] for one in islice(dropwhile(number.__ge__, self.messages), max(limit, 0))]
 
-    def fronts(self, after: Mapping[str, int]) -> Iterator[tuple[str, OutboxMessage]]:
-        """(target, message) for each lane, behind its number in ``after``. A long lane comes last, and delays no other.
+    def fronts(self, after: Mapping[str, int]) -> tuple[bool, Iterator[tuple[str, OutboxMessage]]]:
+        """Whether lanes are left out, and (target, message) for the others, behind their numbers in ``after``.
 
+        Those that have waited longest are chosen. Among them, a long lane comes last, and delays no other.
         A bridge's lane is skipped, because the bridge fetches its messages itself.
         """
-        for target, lane in sorted(self.lanes.items(), key=lambda item: len(item[1])):
-            if target != OUTSIDE and (known := after.get(target, 0)) < lane[-1]:
-                for number in dropwhile(known.__ge__, lane):
-                    yield target, self.messages[number]
+        due = {
+            target: max(known, lane[0] - 1)
+            for target, lane in self.lanes.items()
+            if target != OUTSIDE and (known := after.get(target, 0)) < lane[-1]
+        }
+        chosen = sorted(sorted(due, key=due.__getitem__)[:LANES_PER_READ_MAX], key=lambda one: len(self.lanes[one]))
+        fronts = ((one, self.messages[at]) for one in chosen for at in dropwhile(due[one].__ge__, self.lanes[one]))
+        return len(chosen) < len(due), fronts
 
     def changed_rows(self, version: int) -> int:
         rows = self._unwritten
@@ -290,7 +297,7 @@ def _copied_bytes(message: OutboxMessage) -> int:
     return size_of(message.content) + RECIPIENT_BYTES * len(message.recipients)
 
 
-@lru_cache(maxsize=SHARED_RECIPIENTS_MAX)
+@lru_cache(maxsize=SHARED_LISTS_MAX)
 def _shared(recipients: tuple[Recipient, ...]) -> tuple[Recipient, ...]:
     """The first of all equal lists. Most messages of a backlog have the same recipients."""
     return tuple(map(_shared_recipient, recipients))

@@ -6,9 +6,10 @@ import pytest
 from msgspec.structs import replace
 
 from distribution_manager.core.etcd.records import ShardRecord, encode_record, meta_key, queue_key, shard_record_key
+from distribution_manager.core.limits import OUTBOX_RETRY_MS
 from distribution_manager.core.manager_messages import Verdict
 from distribution_manager.core.queue_config.keeper_queues import keeper_name
-from distribution_manager.core.shard import summaries
+from distribution_manager.core.shard import outbox_lanes, summaries
 from shadow_nodes.core import response_size, salvage
 from shadowq.protocol.commands import (
     Accept,
@@ -277,3 +278,18 @@ def test_a_sealed_queue_waits_neither_for_a_sealed_target_nor_a_missing_one_nor_
     site.world.ask(Seal())
     site.world.run(10_000)
     assert site.world.ask(Seal())[2].outbox == 0
+
+
+def test_copies_under_way_are_bounded_and_stuck_ones_hold_up_the_others_only_briefly(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(outbox_lanes, "COPIES_UNDER_WAY_BYTES_MAX", 1_000_000)
+    site, body = Site("a", "b", "c", "d"), "x" * 600_000
+    site.publish("first")
+    site.world.run(500)
+    site.stuck |= {"a", "b"}
+    site.publish(body)
+    site.world.run(500)
+    assert [site.held(name) for name in "cd"] == [["first"]] * 2
+    site.world.run(OUTBOX_RETRY_MS)
+    assert [site.held(name) for name in "cd"] == [["first", body]] * 2

@@ -222,3 +222,14 @@ def test_before_version_5_each_copy_is_a_message_and_an_upgrade_keeps_them() -> 
     shard.do(Settle(0, lanes={"b": NO_END}))
     shard.restart()
     assert (waiting(shard), stored_rows(shard)) == ({"a": ["old", "new"]}, 2)
+
+
+def test_a_read_has_a_bounded_number_of_lanes_and_none_starves() -> None:
+    shard, names, after = shard_with(), [f"q{number}" for number in range(250)], dict[str, int]()
+    for _ in range(3):
+        shard.do(publish("m", *names))
+        count, found = shard.machine.read_lanes(after, 1_000)
+        read = [(one.target, one.number) for one in found]
+        assert (len(dict(read)), count > len(read)) == (100, True)
+        after.update(read)
+    assert sorted(after) == sorted(names)
