@@ -134,7 +134,8 @@ def _with_text(
         found, seq = set[int](), 0
         while (seq := max(seq, _start_seq(replica))) < batch[0]:
             entries = replica.store.read_entries(replica.shard, {one for one in batch if one > seq}, STEP_BYTES_MAX)
-            candidates = {one.seq: one.data for text in texts for one in entries if text in one.data}
+            joined = b"".join([one.data for one in entries])  # Python has a faster algorithm for long texts.
+            candidates = {one.seq: one.data for text in texts if text in joined for one in entries if text in one.data}
             found.update(at for at, data in candidates.items() if _brings(data, asked))
             if (seq := entries[-1].seq if entries else batch[0]) < batch[0]:
                 yield [], up_to_seq
