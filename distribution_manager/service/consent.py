@@ -16,9 +16,9 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from distribution_manager.access.access_control import AccessControl, AccessDeniedError
-from distribution_manager.core.etcd.records import QueueMetadata
+from distribution_manager.core.etcd.records import SUBSCRIPTION_PREFIX, QueueMetadata
 from distribution_manager.core.queue_config.queue_attributes import redrive_policy
-from distribution_manager.core.queue_config.topic_attributes import SUBSCRIPTION_PREFIX, decode_subscription
+from distribution_manager.core.queue_config.topic_attributes import decode_subscription
 from distribution_manager.service.task_attribute_validation import targets_of
 from distribution_manager.service.task_checks import Asker
 from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX

@@ -28,7 +28,9 @@ from shadowq.text.quoting import excerpt
 POLICY_BYTES_MAX, KEYS_MAX, COMBINATIONS_MAX = 256 * 1024, 5, 150
 NUMERIC_MAX, WILDCARDS_MAX, WILDCARD_POINTS_MAX = 10**9, 3, 100
 STEPS_MAX = 2_000_000
-"""For the messages of one call and all policies together. Their shares may add as many. A step takes about 25 ns."""
+"""For the messages of one call and all policies together. Their shares add to it. A step takes about 25 ns."""
+SHARES_MAX = 100
+"""The share of a policy shrinks no further, so that an ordinary one decides however many others there are."""
 _VALUE_STEPS, _TEST_STEPS = 8, 25
 """What it costs to file a value in a field or an index, and to call a test."""
 
@@ -52,7 +54,7 @@ class Budget:
 
     def grant_share(self, policies: int) -> None:
         """The next policy may take what the others have left, and at least an equal share."""
-        self._steps_max = max(STEPS_MAX, self.steps + STEPS_MAX // policies)
+        self._steps_max = max(STEPS_MAX, self.steps + STEPS_MAX // min(policies, SHARES_MAX))
 
     def spend(self, steps: int) -> None:
         if self.steps + steps > self._steps_max:

@@ -8,7 +8,8 @@ Invariant: the recipients are those of a record that is no older than the one in
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import asyncio
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from msgspec.structs import astuple, replace
@@ -26,6 +27,7 @@ from shadowq.protocol import versions
 from shadowq.protocol.commands import Content, Heading, Published, Recipient
 from shadowq.protocol.errors import InvalidMessageError
 from shadowq.protocol.message_rules import unpack_attributes
+from shadowq.runtime.slices import one_by_one
 
 CHOICES_MAX = 8
 """How often one call chooses recipients, while the topic keeps changing."""
@@ -37,7 +39,7 @@ Publication = tuple[Content, str]
 class _Route(NamedTuple):
     subscription: Subscription
     recipient: Recipient
-    filter_policy: FilterPolicy | None
+    filter_policy: FilterPolicy
 
 
 class _Audience(NamedTuple):
@@ -54,6 +56,7 @@ class Publisher:
         self._directory = queues.driver.directory
         self._audiences: dict[str, _Audience] = {}
         """By the topic's id."""
+        self._learning = asyncio.Lock()
 
     async def publish(
         self, topic: QueueMetadata, messages: Sequence[Publication], asker: Asker, invocation: Invocation
@@ -67,51 +70,54 @@ class Publisher:
         charge(principal, [content for content, _ in messages])
         audience = self._audiences.get(topic.queue_id)
         if audience is None or audience.listed != topic:
-            audience = self._learn(topic, topic)
+            audience = await self._learn(topic, topic)
         for _ in range(CHOICES_MAX):
             if audience.topic is not topic:  # its policy may differ, too
                 queues.access.check(principal, "Publish", topic.name, audience.topic, conditions)
-            addressed, refused = self._address(audience, messages, Budget())
+            addressed, refused = await self._address(audience, messages, Budget())
             try:
                 outcome = await queues.publish(audience.topic, addressed, principal, invocation)
             except NoSuchQueueError:
                 successor = await queues.successor(audience.topic)
-                audience = self._learn(successor, successor)
+                audience = await self._learn(successor, successor)
                 continue
             if not isinstance(outcome, QueueMetadata):
                 self.note_refused(topic, refused)
                 return outcome
-            audience = self._learn(audience.listed, outcome)
+            audience = await self._learn(audience.listed, outcome)
         raise QueueUnavailableError("The topic's subscriptions keep changing; retry the request.")
 
-    def address(self, topic: QueueMetadata, message: Publication, budget: Budget) -> tuple[Published, list[Recipient]]:
+    async def address(
+        self, topic: QueueMetadata, message: Publication, budget: Budget
+    ) -> tuple[Published, list[Recipient]]:
         """Choose one message's recipients. Pass the refused ones to ``note_refused`` once it is stored."""
-        (addressed,), refused = self._address(self._learn(topic, topic), [message], budget)
+        (addressed,), refused = await self._address(await self._learn(topic, topic), [message], budget)
         return addressed, refused
 
     def note_refused(self, topic: QueueMetadata, refused: list[Recipient]) -> None:
         for one in refused:
             self._queues.driver.core.env.note_undeliverable(CopiesUndeliverable(topic.name, one.queue, 1, one.refusal))
 
-    def _learn(self, listed: QueueMetadata, topic: QueueMetadata) -> _Audience:
-        known = self._audiences.get(listed.queue_id)
-        if known is not None and (known.listed, known.topic) == (listed, topic):  # Another call has just learned it.
-            return known
-        if known is None:
-            self._audiences = {key: one for key, one in self._audiences.items() if key in self._directory.queues}
-        routes = [
-            _Route(
-                one,
-                Recipient(one.queue, "" if one.raw else one.id, one.fallback),
-                read_filter_policy(one.filter_policy, one.scope) if one.filter_policy else None,
-            )
-            for one in subscriptions_of(topic.attributes)
-            if one.is_live
-        ]
-        audience = self._audiences[listed.queue_id] = _Audience(listed, topic, routes)
-        return audience
+    async def _learn(self, listed: QueueMetadata, topic: QueueMetadata) -> _Audience:
+        """Calls that wait meanwhile find it done. Only filters that are new to the topic are parsed."""
+        async with self._learning:
+            known = self._audiences.get(listed.queue_id)
+            if known is not None and (known.listed, known.topic) == (listed, topic):
+                return known
+            if known is None:
+                self._audiences = {key: one for key, one in self._audiences.items() if key in self._directory.queues}
+            before = {route.subscription: route for route in (known.routes if known else ())}
+            audience = _Audience(listed, topic, [])
+            async for one in one_by_one([one for one in subscriptions_of(topic.attributes) if one.is_live], 0):
+                recipient = Recipient(one.queue, "" if one.raw else one.id, one.fallback)
+                route = before.get(one) or _Route(
+                    one, recipient, read_filter_policy(one.filter_policy or "{}", one.scope)
+                )
+                audience.routes.append(route)
+            self._audiences[listed.queue_id] = audience
+            return audience
 
-    def _address(
+    async def _address(
         self, audience: _Audience, messages: Sequence[Publication], budget: Budget
     ) -> tuple[list[Published], list[Recipient]]:
         """Return the messages with their recipients, and the recipients with refusals.
@@ -119,20 +125,18 @@ class Publisher:
         Each filter has its share of the steps, whatever the others have taken.
         """
         name = audience.topic.name
-        routes = self._checked_routes(name, audience.routes)
         candidates = [Candidate(one.body, unpack_attributes(one.attributes), budget) for one, _ in messages]
-        filters = sum(one.filter_policy is not None for one in audience.routes)
         keeper = keeper_name(audience.topic) if self._queues.supports(versions.KEPT_COPIES) else ""
         chosen: list[list[Recipient]] = [[] for _ in messages]
         refused: list[Recipient] = []
         undecided = ""
-        for route in routes:
-            if route.filter_policy is not None:
-                budget.grant_share(filters)
+        async for listed in one_by_one(audience.routes, 0):
+            route = self._checked(name, listed)
+            budget.grant_share(len(audience.routes))
             for candidate, recipients in zip(candidates, chosen, strict=True):
                 recipient = route.recipient
                 try:
-                    if route.filter_policy is not None and not route.filter_policy.matches(candidate):
+                    if not route.filter_policy.matches(candidate):
                         continue
                 except InvalidMessageError as error:
                     undecided = undecided or f"{error} Matching stopped at subscription {route.subscription.id}."
@@ -150,14 +154,13 @@ class Publisher:
             for (content, subject), recipients in zip(messages, chosen, strict=True)
         ], refused
 
-    def _checked_routes(self, topic_name: str, routes: list[_Route]) -> Iterator[_Route]:
-        for route in routes:
-            one, recipient = route.subscription, route.recipient
-            if is_shut_out(self._queues, topic_name, one.queue, one.consent):
-                recipient = replace(recipient, refusal="its queue's policy does not allow the topic")
-            if one.fallback and is_shut_out(self._queues, topic_name, one.fallback, one.fallback_consent):
-                recipient = replace(recipient, fallback="")
-            yield route if recipient is route.recipient else route._replace(recipient=recipient)
+    def _checked(self, topic_name: str, route: _Route) -> _Route:
+        one, recipient = route.subscription, route.recipient
+        if is_shut_out(self._queues, topic_name, one.queue, one.consent):
+            recipient = replace(recipient, refusal="its queue's policy does not allow the topic")
+        if one.fallback and is_shut_out(self._queues, topic_name, one.fallback, one.fallback_consent):
+            recipient = replace(recipient, fallback="")
+        return route if recipient is route.recipient else route._replace(recipient=recipient)
 
 
 def is_shut_out(queues: SendCalls, topic_name: str, name: str, consent: Consent) -> bool:

@@ -6,8 +6,9 @@ together. A record that is above a limit already may be changed in every way tha
 
 from __future__ import annotations
 
-from distribution_manager.core.etcd.records import QueueMetadata, encode_record
+from distribution_manager.core.etcd.records import QueueMetadata, encode_plainly, encode_record
 from distribution_manager.core.queue_config.schedule_attributes import SCHEDULE_PREFIX
+from distribution_manager.core.queue_config.topic_attributes import count_subscriptions
 from distribution_manager.service.errors import InvalidAttributeError
 from distribution_manager.service.tags import check_tag_count
 from distribution_manager.service.task_attribute_validation import SCHEDULES_MAX
@@ -15,6 +16,8 @@ from shadowq.protocol.topics import is_topic
 
 RECORD_BYTES_MAX = 512 * 1024
 """Every manager holds the record, and the queue's log has each version of it."""
+UNCOMPRESSED_BYTES_MAX = 1_536 * 1024
+"""A restore sends the record in one request, which has 2 MiB at most."""
 SMALL_CHANGE_BYTES = 1_024
 """A record above its limit may grow by this much, so that its numbers and choices can still be set."""
 
@@ -29,10 +32,16 @@ def check_growth(before: QueueMetadata | None, after: QueueMetadata) -> None:
     schedules = _schedules(after)
     if schedules > SCHEDULES_MAX and (before is None or schedules > _schedules(before)):
         raise InvalidAttributeError("", f"A queue has at most {SCHEDULES_MAX} schedules, not {schedules}.")
-    size = len(encode_record(after))
-    if size > RECORD_BYTES_MAX and (before is None or size > len(encode_record(before)) + SMALL_CHANGE_BYTES):
-        parts = "A topic's attributes, subscriptions" if is_topic(after.name) else "A queue's attributes"
-        raise InvalidAttributeError("", f"{parts} and tags have at most {RECORD_BYTES_MAX} bytes together, not {size}.")
+    for encode, bytes_max in (encode_record, RECORD_BYTES_MAX), (encode_plainly, UNCOMPRESSED_BYTES_MAX):
+        if (size := len(encode(after))) > bytes_max and (before is None or _grows(before, after)):
+            parts = "A topic's attributes, subscriptions" if is_topic(after.name) else "A queue's attributes"
+            unit = "compressed bytes" if after.compressed and encode is encode_record else "bytes"
+            raise InvalidAttributeError("", f"{parts} and tags have at most {bytes_max} {unit} together, not {size}.")
+
+
+def _grows(before: QueueMetadata, after: QueueMetadata) -> bool:
+    has_more = count_subscriptions(after.attributes) > count_subscriptions(before.attributes)
+    return has_more or len(encode_plainly(after)) > len(encode_plainly(before)) + SMALL_CHANGE_BYTES
 
 
 def _schedules(queue: QueueMetadata) -> int:

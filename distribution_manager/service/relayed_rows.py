@@ -60,6 +60,7 @@ from shadowq.protocol.topics import TOPIC_PREFIX, is_topic
 from shadowq.text.quoting import excerpt
 
 CREATE_WITH_BYTES_MAX = 256 * KIB
+COPIES_PER_BATCH_MAX = 10_000
 
 _decode = msgspec.msgpack.Decoder(Batch | Report).decode
 _decode_queues = msgspec.json.Decoder(list[tuple[str, dict[str, str]]]).decode
@@ -138,7 +139,7 @@ class _Attempt:
         self._valid: dict[int, OutboxMessage] = {}
         self._errors: dict[int, str] = {}
         self._shut_out: dict[int, list[Recipient]] = {}
-        self._filter_steps = 0
+        self._filter_steps = self._copies = 0
 
     async def store(self) -> Relayed | QueueMetadata:
         """Return the topic's newer record if the recipients have to be chosen again."""
@@ -194,8 +195,8 @@ class _Attempt:
         earlier: set[tuple[str, str]] = set()
         waiting: dict[int, Content] = {}
         for number, row in self._rows.items():
-            if self._filter_steps >= STEPS_MAX:  # The other rows go into a later batch.
-                break
+            if self._filter_steps >= STEPS_MAX or self._copies >= COPIES_PER_BATCH_MAX:
+                break  # The other rows go into a later batch.
             try:
                 message = self._valid[number] = await self._message(number, row)
             except (InvalidMessageError, AccessDeniedError, QueueUnavailableError) as error:
@@ -223,8 +224,9 @@ class _Attempt:
             raise InvalidMessageError(f"The topic takes messages of up to {size_bytes_max(queue.attributes)} bytes.")
         budget = Budget()
         try:
-            addressed, self._shut_out[number] = self._queues.publisher.address(queue, (content, row.subject), budget)
+            addressed, refused = await self._queues.publisher.address(queue, (content, row.subject), budget)
         finally:
             self._filter_steps += budget.steps
-        heading, recipients = addressed.heading, addressed.recipients
+        heading, recipients, self._shut_out[number] = addressed.heading, addressed.recipients, refused
+        self._copies += len(recipients)
         return OutboxMessage(number, parts_of_id(row.id), content, 0, "", recipients=recipients, heading=heading)

@@ -9,16 +9,17 @@ Invariant: when a change returns, it is in the topic's log, and so applies to ev
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import takewhile
 from typing import Any, TypeVar
 from uuid import UUID
 
 from msgspec.structs import replace
 
 from distribution_manager.access.principals import Principal
-from distribution_manager.core.etcd.records import QueueMetadata
+from distribution_manager.core.etcd.records import SUBSCRIPTION_PREFIX, QueueMetadata
 from distribution_manager.core.queue_config.history_attributes import (
     ARCHIVE,
     ARCHIVE_SINCE,
@@ -31,9 +32,9 @@ from distribution_manager.core.queue_config.history_attributes import (
 )
 from distribution_manager.core.queue_config.queue_attributes import PLACEMENT_TAGS
 from distribution_manager.core.queue_config.topic_attributes import (
-    SUBSCRIPTION_PREFIX,
     Consent,
     Subscription,
+    count_subscriptions,
     decode_subscription,
     subscriptions_of,
     with_replay_status,
@@ -55,9 +56,16 @@ from distribution_manager.service.record_limits import check_growth
 from distribution_manager.service.retry_headers import NO_INVOCATION, Invocation
 from distribution_manager.service.tags import check_tags, is_own_tag
 from distribution_manager.service.task_checks import Asker
+from shadowq.protocol import versions
 from shadowq.protocol.errors import RejectedError
 from shadowq.protocol.text_validation import is_topic_name
-from shadowq.protocol.topics import SUBSCRIPTIONS_MAX, TOPIC_PREFIX, is_topic
+from shadowq.protocol.topics import (
+    PLAIN_SUBSCRIPTIONS_MAX,
+    SUBSCRIPTIONS_MAX,
+    SUBSCRIPTIONS_WITH_DELETED_MAX,
+    TOPIC_PREFIX,
+    is_topic,
+)
 from shadowq.telemetry.logs import time_text
 from shadowq.text.quoting import excerpt
 
@@ -65,11 +73,12 @@ T = TypeVar("T")
 Attributes = dict[str, str]
 ROUNDED_MS_MAX = 60_000
 """A replay may begin so long before the archive, since the archive's start moves and clients round it."""
+EDITS_PER_WRITE_MAX = 100
 
 
 @dataclass(eq=False)
 class _Edit:
-    """``change`` alters the attributes in place. ``outcome``: what it has returned or raised, once that is in force."""
+    """``change`` alters the attributes in place, or else raises. ``outcome``: its result or error, once in force."""
 
     change: Callable[[Attributes], Any]
     principal: Principal
@@ -108,9 +117,9 @@ class TopicService:
             return topic
         return await self._queues.read_again(topic)
 
-    def listed(self, first: str = TOPIC_PREFIX) -> list[str]:
+    def listed(self, first: str = TOPIC_PREFIX) -> Iterator[str]:
         """The names of the topics from ``first`` on, sorted."""
-        return list(filter(is_topic, self._queues.queue_names(max(first, TOPIC_PREFIX))))
+        return takewhile(is_topic, self._queues.queue_names(max(first, TOPIC_PREFIX)))
 
     async def create(
         self, name: str, attributes: Attributes, tags: Mapping[str, str], asker: Asker, invocation: Invocation
@@ -190,14 +199,30 @@ class TopicService:
                     raise SubscriptionDiffersError(queue)
                 gains_right = found.consent.by_policy and not wanted.consent.by_policy
                 return _put(attributes, replace(found, consent=wanted.consent)) if gains_right else found
-            if sum(name.startswith(SUBSCRIPTION_PREFIX) for name in attributes) >= SUBSCRIPTIONS_MAX:
-                raise TooManySubscriptionsError(f"A topic has at most {SUBSCRIPTIONS_MAX} subscriptions.")
+            self._check_room(attributes)
             return _put(attributes, wanted)
 
         subscription = await self._edit(topic, add, asker[0])
         await self._queues.renew_consent(topic.name, [queue, wanted.fallback])
         await self._end_pending(topic, subscription, asker[0])
         return subscription
+
+    def _check_room(self, attributes: Attributes) -> None:
+        count, known = count_subscriptions(attributes), self._queues.driver.directory.queue_ids
+        if count >= PLAIN_SUBSCRIPTIONS_MAX and not self._queues.supports(versions.MANY_SUBSCRIPTIONS):
+            raise TooManySubscriptionsError(
+                f"A topic has at most {PLAIN_SUBSCRIPTIONS_MAX} subscriptions until shadowq upgrade --finish."
+            )
+        if count < SUBSCRIPTIONS_MAX:
+            return
+        absent = {key: text for key, text in attributes.items() if key.removeprefix(SUBSCRIPTION_PREFIX) not in known}
+        deleted = [one.queue for one in subscriptions_of(absent) if one.consent.queue_id]
+        if count - len(deleted) >= SUBSCRIPTIONS_MAX:
+            raise TooManySubscriptionsError(f"A topic has at most {SUBSCRIPTIONS_MAX} subscriptions.")
+        if count >= SUBSCRIPTIONS_WITH_DELETED_MAX:
+            raise TooManySubscriptionsError(
+                f"Unsubscribe the topic's {len(deleted)} deleted queues, such as {deleted[0]}."
+            )
 
     async def change_subscription(
         self, topic: QueueMetadata, subscription_id: str, given: Mapping[str, Any], asker: Asker
@@ -263,13 +288,13 @@ class TopicService:
     # --- changes of the record -------------------------------------------------------------------------------------
 
     async def _edit(self, topic: QueueMetadata, change: Callable[[Attributes], T], principal: Principal) -> T:
-        """Whoever gets the lock writes all waiting edits. If its client hangs up, the next one writes them again."""
+        """Whoever gets the lock writes the waiting edits. If its client hangs up, the next one writes them again."""
         edits, edit = self._edits.setdefault(topic.queue_id, _Edits()), _Edit(change, principal)
         edits.waiting.append(edit)
         try:
             async with edits.lock:
-                if not edit.is_done:
-                    await self._write(topic, [one for one in edits.waiting if not one.is_done])
+                while not edit.is_done:
+                    await self._write(topic, [one for one in edits.waiting if not one.is_done][:EDITS_PER_WRITE_MAX])
         finally:
             edits.waiting.remove(edit)
             if not edits.waiting:
@@ -280,31 +305,37 @@ class TopicService:
         return outcome
 
     async def _write(self, topic: QueueMetadata, edits: list[_Edit]) -> None:
+        """If the edits are too large together, each is written alone."""
+
         def edited(record: QueueMetadata) -> QueueMetadata:
+            attributes = dict(record.attributes)
             for edit in edits:
-                attributes = dict(record.attributes)
                 try:
                     edit.outcome = edit.change(attributes)
-                    after = replace(record, attributes={name: text for name, text in attributes.items() if text})
-                    if after != record:
-                        check_growth(record, after)
-                    record = after
                 except RejectedError as error:
                     edit.outcome = error
-            return record
+            after = replace(record, attributes={name: text for name, text in attributes.items() if text})
+            if after != record:
+                is_large = count_subscriptions(attributes) > PLAIN_SUBSCRIPTIONS_MAX
+                after = replace(after, compressed=record.compressed or is_large)
+                check_growth(record, after)
+            return after
 
         try:
             await self._queues.edit_record(topic, edited, *(edit.principal for edit in edits))
         except RejectedError as error:
             for edit in edits:
-                edit.outcome = error
+                if isinstance(error, InvalidAttributeError) and len(edits) > 1:
+                    await self._write(topic, [edit])
+                else:
+                    edit.outcome = error
         for edit in edits:
             edit.is_done = True
 
 
 def subscription_in(attributes: Mapping[str, str], subscription_id: str) -> Subscription:
     """Raises NoSuchSubscriptionError."""
-    for subscription in subscriptions_of(attributes):
+    for subscription in subscriptions_of({name: text for name, text in attributes.items() if subscription_id in text}):
         if subscription.id == subscription_id:
             return subscription
     raise NoSuchSubscriptionError(subscription_id)

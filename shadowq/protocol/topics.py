@@ -22,8 +22,10 @@ from shadowq.protocol.tasks import FAILURE_ATTRIBUTE
 
 TOPIC_PREFIX = "topic:"
 TOPIC_NAME_CHARACTERS_MAX = 256
-SUBSCRIPTIONS_MAX = 100
-"""Of one topic."""
+SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_WITH_DELETED_MAX = 1_000, 2_000
+"""Of one topic. Those whose queues were deleted count only for the second."""
+PLAIN_SUBSCRIPTIONS_MAX = 100
+"""A topic with more has a compressed record."""
 ATTRIBUTES_MAX = 100
 """Of one message. SNS states no limit but that of the size."""
 COPY_BYTES_MAX = 2 * MESSAGE_BYTES_MAX + 64 * KIB

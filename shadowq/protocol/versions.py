@@ -63,6 +63,8 @@ RELAYED_ROWS = 6
 """Queues and topics take the rows of a database's outbox (AcceptRows)."""
 HISTORY = 6
 """Replicas note events, keep a queue's history for its own time, and undo deletes (history.py, Undo, EraseHistory)."""
+MANY_SUBSCRIPTIONS = 6
+"""A topic has more than 100 subscriptions, and its record is then compressed (QueueMetadata.compressed)."""
 
 
 class WrongReleaseError(ProtocolError):

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 import msgspec
 from msgspec.structs import replace
 
-from distribution_manager.core.etcd.records import QueueMetadata
+from distribution_manager.core.etcd.records import SUBSCRIPTION_PREFIX, QueueMetadata
 from distribution_manager.core.queue_config.queue_attributes import (
     ALLOWED_REGIONS,
     PREFERRED_PRIMARY_REGION,
@@ -23,7 +23,7 @@ from distribution_manager.core.queue_config.queue_attributes import (
 from distribution_manager.core.queue_config.schedule_attributes import PAUSED_SCHEDULES, schedules_of
 from distribution_manager.core.queue_config.shard_layout import ON_FULL
 from distribution_manager.core.queue_config.task_attributes import COPY_TO, subscribers_of
-from distribution_manager.core.queue_config.topic_attributes import SUBSCRIPTION_PREFIX, subscriptions_of
+from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
 from shadowq.protocol.task_options import KEEP_ORIGINALS
 from shadowq.protocol.topics import TOPIC_PREFIX
 

@@ -104,14 +104,16 @@ def test_a_topic_and_a_queue_of_one_name_are_listed_apart(topics: TopicBench) ->
 
 
 @pytest.mark.parametrize("by_protocol", ["dev"], indirect=True)
-def test_lists_have_pages_of_100_and_a_topic_has_100_subscriptions(topics: TopicBench) -> None:
+def test_lists_have_pages_of_100(topics: TopicBench) -> None:
     sns, bench = topics.sns, topics.bench
     arns, urls = [topics.topic() for _ in range(101)], [bench.queue() for _ in range(101)]
     with ThreadPoolExecutor(8) as pool:
         made = list(pool.map(lambda url: topics.subscribe(arns[0], url), urls[:100]))
-    assert refusal(topics.subscribe, arns[0], urls[100])[:2] == (403, "SubscriptionLimitExceeded")
-    made.append(topics.subscribe(arns[1], urls[100]))
     assert "NextToken" not in sns.list_subscriptions_by_topic(TopicArn=arns[0])
+    made.append(topics.subscribe(arns[0], urls[100]))
+    pages = sns.get_paginator("list_subscriptions_by_topic").paginate(TopicArn=arns[0])
+    assert sorted(pages.search("Subscriptions[].SubscriptionArn")) == sorted(made)
+    made.append(topics.subscribe(arns[1], urls[100]))
     for operation, member, wanted in ("list_topics", "Topic", arns), ("list_subscriptions", "Subscription", made):
         pages = [page[f"{member}s"] for page in sns.get_paginator(operation).paginate()]
         listed = [one[f"{member}Arn"] for page in pages for one in page]

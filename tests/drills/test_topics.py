@@ -36,6 +36,7 @@ from tests.waiting import wait_for
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 
 REGIONS = ("a", "b", "c")
+RUSH = 100
 WAIT_S = 120.0
 PAUSE_S = 0.05
 """A publisher waits so long between its calls."""
@@ -119,7 +120,7 @@ class Drill:
         self._running: list[Future[None]] = []
 
     def client(self, service: str, endpoint: str, settings: Mapping[str, Any] = PERSISTENT) -> Any:
-        config = Config(proxies={}, max_pool_connections=SUBSCRIPTIONS_MAX, **settings)
+        config = Config(proxies={}, max_pool_connections=RUSH, **settings)
         made = self._session.client(service, endpoint_url=endpoint, config=config)
         return self.stack.enter_context(contextlib.closing(made))
 
@@ -283,13 +284,21 @@ def test_the_region_of_the_owner_goes_dark(drill: Drill, tmp_path: Path, name: s
 
 
 @pytest.mark.slow
-def test_a_hundred_subscriptions_are_made_at_once_in_three_regions(drill: Drill) -> None:
+def test_the_last_hundred_subscriptions_are_made_at_once_in_three_regions(drill: Drill) -> None:
     """No call is retried. Each filter lets in only the publish that follows its own subscription, and the last one."""
     topic = drill.topic("rush")
     sns = [drill.client("sns", url, ONCE) for url in drill.cluster.endpoints.values()]
-    names = [f"rush-{number}" for number in range(SUBSCRIPTIONS_MAX + 1)]
+    names = [f"rush-{number}" for number in range(RUSH + 1)]
     *queues, surplus = at_once(drill.queue, names, itertools.cycle(REGIONS))
     start = threading.Barrier(len(queues))
+    idle = [f"{surplus.arn}-{number}" for number in range(SUBSCRIPTIONS_MAX - RUSH)]
+
+    def subscribe_idle(arns: list[str]) -> None:
+        for arn in arns:
+            options = {"FilterPolicy": json.dumps({"group": [arn]})}
+            sns[0].subscribe(TopicArn=topic, Protocol="sqs", Endpoint=arn, Attributes=options)
+
+    at_once(subscribe_idle, [idle[place::RUSH] for place in range(RUSH)])
 
     def subscribe_and_publish(queue: Queue, place: int) -> None:
         queue.filter = {"FilterPolicy": json.dumps({"group": [queue.name, LAST.group]})}
@@ -302,7 +311,7 @@ def test_a_hundred_subscriptions_are_made_at_once_in_three_regions(drill: Drill)
         with pytest.raises(ClientError, match="SubscriptionLimitExceeded"):
             surplus.subscribe(client, topic)
         listed = client.get_paginator("list_subscriptions_by_topic").paginate(TopicArn=topic)
-        assert sorted(listed.search("Subscriptions[].Endpoint")) == sorted(queue.arn for queue in queues)
+        assert sorted(listed.search("Subscriptions[].Endpoint")) == sorted(idle + [queue.arn for queue in queues])
 
     sns[0].publish(TopicArn=topic, **LAST.request())
     at_once(lambda queue: queue.reconcile(drill.sqs["a"], [Message(queue.name, 0), LAST]), queues)

@@ -16,7 +16,7 @@ from distribution_manager.admin.route_dispatch import Call, handles
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.queue_config.pause_attributes import pause_of
 from distribution_manager.core.queue_config.queue_attributes import DEFAULTS
-from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
+from distribution_manager.core.queue_config.topic_attributes import count_subscriptions
 from distribution_manager.service.queue_lookup import dead_letter_queue
 from shadowq.admin import routes
 from shadowq.admin.queues import QueuesPage, QueuesQuery, QueueSummary
@@ -96,7 +96,7 @@ class QueuesApi(Handlers):
             "pause": pause_of(queue.attributes, self._queues.unix_ms),
         }
         if is_topic(queue.name):
-            row["attributes"], row["subscriptions"] = {}, len(subscriptions_of(queue.attributes))
+            row["attributes"], row["subscriptions"] = {}, count_subscriptions(queue.attributes)
             row["missing_subscribers"] = self._missing_subscribers(queue)
             row["denying_subscribers"] = self._denying_subscribers(queue)
         if held is not None:

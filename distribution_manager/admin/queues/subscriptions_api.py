@@ -29,6 +29,7 @@ from shadowq.admin import routes
 from shadowq.admin.route import Empty
 from shadowq.admin.topics import Match, Matches, Subscribed, SubscribeQuery, SubscriptionQuery, TestMessage, TopicQuery
 from shadowq.protocol.topics import TOPIC_PREFIX
+from shadowq.runtime.slices import one_by_one
 from shadowq.text.quoting import excerpt
 
 _SETTABLE = settings_of(Subscription("", "", "")).keys()
@@ -73,11 +74,11 @@ class SubscriptionsApi(Handlers):
         topic, message = await self._topic(call.query), _as_published(routes.TEST_PUBLISH.decode_body(call.body))
         publication = prepare(message)
         check_for_topic("Publish", topic, [message])
-        published, refused = self._queues.publisher.address(topic, publication, Budget())
+        published, refused = await self._queues.publisher.address(topic, publication, Budget())
         refusals = {one.queue: one.refusal for one in (*published.recipients, *refused)}
-        missing, closed = self._missing_subscribers(topic), self._denying_subscribers(topic)
+        missing, closed = set(self._missing_subscribers(topic)), set(self._denying_subscribers(topic))
         rows: list[Match] = []
-        for one in subscriptions_of(topic.attributes):
+        async for one in one_by_one(subscriptions_of(topic.attributes)):
             reason = refusals[one.queue] if one.queue in refusals else why_not(one, publication[0], bodies=True)
             if not reason and one.queue in missing:
                 reason = "its queue does not exist"

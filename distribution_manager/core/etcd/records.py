@@ -28,8 +28,10 @@ lock with an old replica set.
 
 from __future__ import annotations
 
+import base64
 import hashlib
 import re
+import zlib
 from functools import cached_property, lru_cache
 from typing import Annotated, Literal, get_args
 
@@ -53,6 +55,8 @@ Role = Literal["look", "read", "operate", "administer"]
 """Of an operator. Each includes those before it."""
 ROLES: tuple[Role, ...] = get_args(Role)
 
+SUBSCRIPTION_PREFIX = "Subscription."
+"""Alone, it names the attribute with the compressed ones: a JSON object, in zlib's format and Base64."""
 SHARED_SETS_MAX = 1_024
 """Replica sets that are remembered, so that records can share them."""
 _QUEUE_ID = re.compile(r"[0-9a-f]{16}", re.ASCII)
@@ -163,6 +167,7 @@ class QueueMetadata(StoredRecord, frozen=True, dict=True):
     ``layout``: each shard by its number; empty if there is one. ``layout_number`` rises with each change of it.
     ``closed_to``: queues and topics that pointed at its name before it existed, and that its creator could not read.
     ``creator``: that principal's ARN, unless it could read all queues. service/consent.py explains both.
+    ``compressed``: etcd and the log have its subscriptions as one attribute, since each change writes them all.
     """
 
     queue_id: str
@@ -180,6 +185,7 @@ class QueueMetadata(StoredRecord, frozen=True, dict=True):
     layout_number: Count = 0
     closed_to: tuple[str, ...] = ()
     creator: str = ""
+    compressed: bool = False
 
     @cached_property
     def fifo(self) -> bool:
@@ -479,15 +485,32 @@ def operator_key(operator: str) -> str:
     return f"operators/{operator}"
 
 
-encode_record = msgspec.json.Encoder(order="deterministic").encode
+encode_plainly = msgspec.json.Encoder(order="deterministic").encode
+
+
+def encode_record(record: object) -> bytes:
+    if type(record) is QueueMetadata and record.compressed:
+        others = dict(record.attributes)
+        subscriptions = {name: others.pop(name) for name in record.attributes if name.startswith(SUBSCRIPTION_PREFIX)}
+        others[SUBSCRIPTION_PREFIX] = _compressed(encode_plainly(subscriptions))
+        record = msgspec.structs.replace(record, attributes=others)
+    return encode_plainly(record)
+
+
+@lru_cache(maxsize=2)  # One change is encoded for its limit, for etcd and for the log.
+def _compressed(data: bytes) -> str:
+    return base64.b64encode(zlib.compress(data, zlib.Z_BEST_SPEED)).decode()
 
 
 def decode_record[T](kind: type[T], key: str, value: bytes) -> T:
     """Raises UnreadableValueError."""
     try:
-        return msgspec.json.decode(value, type=kind)
-    except DECODING_ERRORS as error:
+        record = msgspec.json.decode(value, type=kind)
+        if isinstance(record, QueueMetadata) and (text := record.attributes.pop(SUBSCRIPTION_PREFIX, "")):
+            record.attributes.update(msgspec.json.decode(zlib.decompress(base64.b64decode(text)), type=dict[str, str]))
+    except (*DECODING_ERRORS, ValueError, zlib.error) as error:
         raise unreadable(key, kind.__name__, str(error)) from error
+    return record
 
 
 def found_or_empty[T](kind: type[T], key: str, outcome: Outcome) -> tuple[T, int]:

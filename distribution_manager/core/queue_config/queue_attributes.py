@@ -15,7 +15,13 @@ from typing import Any
 
 import msgspec
 
-from distribution_manager.core.etcd.records import QueueMetadata, decode_record, meta_key, unreadable
+from distribution_manager.core.etcd.records import (
+    SUBSCRIPTION_PREFIX,
+    QueueMetadata,
+    decode_record,
+    meta_key,
+    unreadable,
+)
 from distribution_manager.core.queue_config.history_attributes import (
     ARCHIVE,
     ARCHIVE_SINCE,
@@ -52,7 +58,7 @@ from distribution_manager.core.queue_config.task_attributes import (
     tags_of,
     with_task_settings,
 )
-from distribution_manager.core.queue_config.topic_attributes import SUBSCRIPTION_PREFIX, subscriptions_of
+from distribution_manager.core.queue_config.topic_attributes import decode_subscription, subscriptions_of
 from shadowq.protocol import versions
 from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq.protocol.commands import Configure, Settings, ShardKey
@@ -160,8 +166,10 @@ def _digits_max(name: str) -> int:
 
 def _can_be_read(name: str, text: str) -> bool:
     try:
+        if name.startswith(SUBSCRIPTION_PREFIX):
+            _ = decode_subscription(text).is_live
+            return True
         archive_start_ms({name: text}, 0, 0)
-        all(one.is_live for one in subscriptions_of({name: text}))
         with_task_settings(Settings(), {name: text}, versions.NEWEST)
         for schedule in schedules_of({name: text}).values():
             schedule.message(name, 0, fifo=False)

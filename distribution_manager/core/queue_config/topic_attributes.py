@@ -11,13 +11,12 @@ from collections.abc import Mapping
 
 import msgspec
 
-from distribution_manager.core.etcd.records import QueueMetadata
+from distribution_manager.core.etcd.records import SUBSCRIPTION_PREFIX, QueueMetadata
 from distribution_manager.core.queue_config.history_attributes import IN_PROGRESS, PENDING, replay_range_ms
 from shadowq.protocol.limits import KIB
 
 SIZE, DEDUPLICATION = "MaximumMessageSize", "ContentBasedDeduplication"
 SIZE_BYTES_DEFAULT = 256 * KIB
-SUBSCRIPTION_PREFIX = "Subscription."
 
 
 class Consent(msgspec.Struct, frozen=True, array_like=True):
@@ -90,6 +89,10 @@ decode_subscription = msgspec.json.Decoder(Subscription).decode
 def subscriptions_of(attributes: Mapping[str, str]) -> list[Subscription]:
     """Sorted by their queues. Raises msgspec.MsgspecError for attributes that ``decode_queue`` has not read."""
     return [decode_subscription(attributes[one]) for one in sorted(attributes) if one.startswith(SUBSCRIPTION_PREFIX)]
+
+
+def count_subscriptions(attributes: Mapping[str, str]) -> int:
+    return sum(name.startswith(SUBSCRIPTION_PREFIX) for name in attributes)
 
 
 def size_bytes_max(attributes: Mapping[str, str]) -> int:

@@ -18,7 +18,7 @@ from distribution_manager.core.queue_config.history_attributes import ARCHIVE, a
 from distribution_manager.core.queue_config.topic_attributes import (
     DEDUPLICATION,
     SIZE,
-    SUBSCRIPTION_PREFIX,
+    count_subscriptions,
 )
 from distribution_manager.frontends.sns.errors import AttributeValueError
 from shadowq.protocol.limits import KIB, MESSAGE_BYTES_MAX
@@ -114,7 +114,7 @@ def shown(topic: QueueMetadata, arn: str) -> dict[str, str]:
         "TopicArn": arn,
         "DisplayName": "",
         "EffectiveDeliveryPolicy": _json({"http": _HTTP_DELIVERY | http}),
-        "SubscriptionsConfirmed": str(sum(name.startswith(SUBSCRIPTION_PREFIX) for name in held)),
+        "SubscriptionsConfirmed": str(count_subscriptions(held)),
         "SubscriptionsPending": "0",
         "SubscriptionsDeleted": "0",
         **({"FifoTopic": "true", DEDUPLICATION: "false"} if topic.fifo else {}),

@@ -8,9 +8,9 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
-from distribution_manager.core.etcd.records import QueueMetadata
+from distribution_manager.core.etcd.records import SUBSCRIPTION_PREFIX, QueueMetadata
 from distribution_manager.core.queue_config.history_attributes import PENDING, replay_range_ms
-from distribution_manager.core.queue_config.topic_attributes import Subscription, subscriptions_of
+from distribution_manager.core.queue_config.topic_attributes import Subscription, decode_subscription
 from distribution_manager.frontends.sns.attributes import ARN_CHARACTERS_MAX, checked_policy, read_json
 from distribution_manager.frontends.sns.errors import AttributeValueError, invalid, unsupported
 from distribution_manager.frontends.sns.models import Request, Result
@@ -105,10 +105,11 @@ class Subscriptions:
     def _page(self, topics: Iterable[QueueMetadata], after: str, asked: str = "") -> Result:
         """A space sorts before all characters of names, so the places are in the order of the topics."""
         found, token = page(
-            (place, self._summary(topic, one, asked))
+            (place, self._summary(topic, decode_subscription(topic.attributes[name]), asked))
             for topic in topics
-            for one in subscriptions_of(topic.attributes)
-            if (place := f"{topic.name} {one.queue}") > after
+            for name in sorted(topic.attributes)
+            if name.startswith(SUBSCRIPTION_PREFIX)
+            and (place := f"{topic.name} {name.removeprefix(SUBSCRIPTION_PREFIX)}") > after
         )
         return Result(subscriptions=found, next_token=token)
 

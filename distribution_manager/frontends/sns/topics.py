@@ -101,7 +101,8 @@ class Topics:
     async def list_all(self, call: Call, request: Request) -> Result:
         call.check_permission()
         after = place_in(request.next_token)
-        found, token = page((name, {"TopicArn": self.arn_of(name)}) for name in self.service.listed() if name > after)
+        names = (name for name in self.service.listed(after) if name > after)
+        found, token = page((name, {"TopicArn": self.arn_of(name)}) for name in names)
         return Result(topics=found, next_token=token)
 
     async def get_attributes(self, call: Call, request: Request) -> Result:

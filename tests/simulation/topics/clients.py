@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from distribution_manager.core.etcd.records import QueueMetadata
-from distribution_manager.core.queue_config.topic_attributes import SUBSCRIPTION_PREFIX, subscriptions_of
+from distribution_manager.core.etcd.records import SUBSCRIPTION_PREFIX, QueueMetadata
+from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
 from shadowq.protocol.commands import Content, Send, encode
 from tests.cluster.loop import MS
 from tests.simulation.clients import Client

@@ -9,25 +9,30 @@ from collections.abc import AsyncIterator
 import pytest
 
 from distribution_manager.access.principals import INTERNAL, Principal
-from distribution_manager.core.etcd.records import Grant
+from distribution_manager.core.etcd.records import Grant, encode_plainly, encode_record, meta_key
 from distribution_manager.core.events import CopiesUndeliverable
 from distribution_manager.core.limits import UNDELIVERABLE_LOG_PERIOD_MS
 from distribution_manager.core.manager_messages import Verdict
 from distribution_manager.core.queue_config.keeper_queues import keeper_name
-from distribution_manager.core.queue_config.topic_attributes import Consent, subscriptions_of
+from distribution_manager.core.queue_config.queue_attributes import decode_queue
+from distribution_manager.core.queue_config.topic_attributes import Consent, Subscription, subscriptions_of
 from distribution_manager.driver import Answer
 from distribution_manager.service import queue_service as service
+from distribution_manager.service import topic_service
 from distribution_manager.service.causes import cause_of
 from distribution_manager.service.errors import (
     CopiesWaitError,
+    InvalidAttributeError,
     InvalidQueueNameError,
     NoQuorumError,
     QueueUnavailableError,
     SubscriptionDiffersError,
     TooManySubscriptionsError,
 )
+from distribution_manager.service.filter_policies import STEPS_MAX, Budget
 from distribution_manager.service.keepers import create_keeper
 from distribution_manager.service.publishing import is_shut_out
+from distribution_manager.service.record_limits import RECORD_BYTES_MAX
 from distribution_manager.service.retry_headers import NO_INVOCATION
 from distribution_manager.service.topic_service import TopicService
 from shadowq.now import Now
@@ -37,7 +42,8 @@ from shadowq.protocol.errors import InvalidMessageError
 from shadowq.protocol.message_rules import pack_attributes
 from shadowq.protocol.tasks import Phase
 from shadowq.protocol.topics import SUBSCRIPTIONS_MAX
-from shadowq.protocol.versions import KEPT_COPIES, NEWEST
+from shadowq.protocol.versions import KEPT_COPIES, MANY_SUBSCRIPTIONS, NEWEST
+from tests.counting import lines_run
 from tests.unit.distribution_manager.memory_manager import start_memory_manager
 
 ASKER = (Principal("me"), {})
@@ -54,6 +60,10 @@ class Site:
     async def subscribe(self, name: str, **given: object):
         await self.manager.queues.create_queue(name, {}, {})
         return await self.topics.subscribe(self.first, name, f"arn:{name}", given, ASKER)
+
+    async def subscribe_at_once(self, calls: list[tuple[str, dict]]) -> list:
+        subscribing = (self.topics.subscribe(self.first, name, "arn", given, ASKER) for name, given in calls)
+        return await asyncio.gather(*subscribing, return_exceptions=True)
 
     async def publish(self, body: str) -> None:
         """By the record as it was before any subscription."""
@@ -97,17 +107,71 @@ async def test_a_repeated_subscribe_puts_in_force_what_an_interrupted_one_has_wr
     assert site.held("a") == ["seen"]
 
 
+@pytest.mark.medium
 async def test_changes_that_wait_together_are_written_together_and_fail_alone(site: Site) -> None:
-    names = [f"q{number}" for number in range(SUBSCRIPTIONS_MAX + 1)]
-    for name in names:
-        await site.manager.queues.create_queue(name, {}, {})
-    calls = [(name, {}) for name in names] + [("q0", {}), ("q0", {"raw": True})]
-    subscribing = (site.topics.subscribe(site.first, name, "arn", given, ASKER) for name, given in calls)
-    *made, too_many, same, other = await asyncio.gather(*subscribing, return_exceptions=True)
+    made = await site.subscribe_at_once([(f"q{number}", {}) for number in range(SUBSCRIPTIONS_MAX - 1)])
+    calls = [("last", {}), ("surplus", {}), ("q0", {}), ("q0", {"raw": True})]
+    last, too_many, same, other = await site.subscribe_at_once(calls)
     topic = site.manager.find("topic:t")
-    assert sorted(made, key=lambda one: one.queue) == subscriptions_of(topic.attributes)
+    assert sorted([*made, last], key=lambda one: one.queue) == subscriptions_of(topic.attributes)
     assert (type(too_many), same, type(other)) == (TooManySubscriptionsError, made[0], SubscriptionDiffersError)
-    assert topic.version <= 3
+    assert topic.version <= 5 + SUBSCRIPTIONS_MAX // topic_service.EDITS_PER_WRITE_MAX
+
+
+@pytest.mark.medium
+async def test_a_batch_reaches_a_thousand_subscriptions_with_ordinary_filters(site: Site) -> None:
+    """Together they are beyond the steps of a call, and beyond the size of a record that is not compressed."""
+    rules = {key: [{"prefix": "com.example.orders."}, {"suffix": "e"}] for key in "abcde"}
+    calls = [(f"team-{n}-orders", {"filter_policy": json.dumps(rules | {"e": [n, 0]})}) for n in range(1_000)]
+    await site.subscribe_at_once(calls)
+    topic, publisher = site.manager.find("topic:t"), site.manager.queues.publisher
+    stored = site.manager.machine(topic.home).queue.value
+    assert decode_queue(meta_key(topic.queue_id), stored) == topic
+    assert (len(stored) < 100_000, len(encode_plainly(topic)) > RECORD_BYTES_MAX) == (True, True)
+    attributes = pack_attributes([*((key, "String", "value") for key in "abcd"), ("e", "Number", "0")])
+    audience, budget = await publisher._learn(topic, topic), Budget()
+    addressed, refused = await publisher._address(audience, [(Content("m", attributes), "")] * 10, budget)
+    assert ([len(one.recipients) for one in addressed], refused) == ([1_000] * 10, [])
+    assert budget.steps > STEPS_MAX
+
+
+async def test_the_last_release_can_read_a_topic_until_the_upgrade_is_finished(site: Site) -> None:
+    site.manager.core.env.version = MANY_SUBSCRIPTIONS - 1
+    await site.subscribe_at_once([(f"q{number}", {}) for number in range(100)])
+    (refused,) = await site.subscribe_at_once([("surplus", {})])
+    topic = site.manager.find("topic:t")
+    assert "upgrade --finish" in str(refused)
+    assert (len(subscriptions_of(topic.attributes)), encode_record(topic)) == (100, encode_plainly(topic))
+    assert b"compressed" not in encode_record(topic)
+
+
+async def test_subscriptions_of_deleted_queues_leave_room(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(topic_service, "SUBSCRIPTIONS_MAX", 1)
+    monkeypatch.setattr(topic_service, "SUBSCRIPTIONS_WITH_DELETED_MAX", 2)
+    await site.subscribe("a")
+    with pytest.raises(TooManySubscriptionsError, match="at most 1 "):
+        await site.subscribe("b")
+    await site.manager.queues.delete_queue(site.manager.find("a"), ASKER[0])
+    await site.subscribe("b")
+    await site.manager.queues.delete_queue(site.manager.find("b"), ASKER[0])
+    with pytest.raises(TooManySubscriptionsError, match="Unsubscribe the topic's 2 deleted queues, such as a"):
+        await site.subscribe("c")
+
+
+async def test_only_the_subscriptions_that_do_not_fit_are_refused(site: Site) -> None:
+    large = {"filter_policy": json.dumps({"k": ["x" * 200_000]})}
+    calls = [("a", {}), ("b", large), ("c", large), ("d", large), ("e", {})]
+    kinds = [type(one) for one in await site.subscribe_at_once(calls)]
+    assert kinds == [Subscription] * 3 + [InvalidAttributeError, Subscription]
+
+
+async def test_a_page_of_topics_costs_the_same_however_many_follow(site: Site) -> None:
+    lines = []
+    for names in "ab", "cdefgh":
+        for name in names:
+            await site.topics.create(f"topic:{name}", {}, {}, ASKER, NO_INVOCATION)
+        lines.append(lines_run(lambda: next(site.topics.listed("topic:b"))))
+    assert (lines[0], next(site.topics.listed("topic:b"))) == (lines[1], "topic:b")
 
 
 async def test_a_topic_is_not_deleted_while_acknowledged_copies_wait(
@@ -122,7 +186,7 @@ async def test_a_topic_is_not_deleted_while_acknowledged_copies_wait(
             await site.manager.queues.delete_queue(site.first, ASKER[0])
     await site.publish("later")
     await site.manager.queues.delete_queue(site.first, ASKER[0])
-    assert (site.held("a"), site.topics.listed()) == (["kept", "later"], [])
+    assert (site.held("a"), list(site.topics.listed())) == (["kept", "later"], [])
 
 
 async def test_a_copy_that_is_published_during_a_deletion_is_delivered_first(
@@ -136,10 +200,10 @@ async def test_a_copy_that_is_published_during_a_deletion_is_delivered_first(
         stuck.setattr(queues, "_await_outbox", lambda *_: site.publish("after the first look"))
         with pytest.raises(CopiesWaitError, match="takes no more messages"):
             await queues.delete_queue(site.first, ASKER[0])
-    assert site.topics.listed() == ["topic:t"]
+    assert list(site.topics.listed()) == ["topic:t"]
     site.manager._deliver_outbox(site.first.home)
     await queues.delete_queue(site.first, ASKER[0])
-    assert (site.held("a"), site.topics.listed()) == (["after the first look"], [])
+    assert (site.held("a"), list(site.topics.listed())) == (["after the first look"], [])
 
 
 async def test_a_topic_that_is_being_deleted_is_not_created(site: Site) -> None:
@@ -152,7 +216,7 @@ async def test_a_topic_without_a_quorum_is_not_deleted(site: Site) -> None:
     site.manager.failure = Answer(site.first.home, 1, 1, Verdict.EXPIRED, None, None)
     with pytest.raises(NoQuorumError):
         await site.manager.queues.delete_queue(site.first, ASKER[0])
-    assert site.topics.listed() == ["topic:t"]
+    assert list(site.topics.listed()) == ["topic:t"]
 
 
 async def test_a_topic_is_no_queue(site: Site) -> None:
@@ -204,7 +268,7 @@ async def test_refused_copies_become_dead_letters_of_their_queues(site: Site) ->
     "value", [json.dumps([f"/{number:040}" for number in range(5_000)]), "[" * 100_000, "9" * 5_000], ids=range(3)
 )
 async def test_a_filter_that_cannot_decide_costs_only_its_subscriber(site: Site, value: str) -> None:
-    costly = json.dumps({"k": [{"wildcard": "*" + f"/tenant-{number}" * 20} for number in range(10)]})
+    costly = json.dumps({"k": [{"wildcard": "*" + f"/tenant-{number}" * 50 + "*"} for number in range(4)]})
     await site.manager.queues.create_queue("dead", {}, {})
     await site.subscribe("a", raw=True, filter_policy=costly, scope="MessageBody", fallback="dead")
     await site.subscribe("b", raw=True, filter_policy=costly, scope="MessageBody")
