@@ -437,8 +437,9 @@ def test_a_shard_whose_owner_refuses_holds_up_no_group_of_another(db, server, mo
     assert sorted(server.bodies("q.fifo"), key=lambda body: body[0]) == [a + b for a in "abcdefgh" for b in "12"]
 
 
-def test_a_batch_ends_where_its_filters_have_taken_the_steps_of_one_publish(db, server, monkeypatch):
-    monkeypatch.setattr("distribution_manager.service.relayed_rows.STEPS_MAX", 1)
+@pytest.mark.parametrize("bound", ["STEPS_MAX", "COPIES_PER_BATCH_MAX"])
+def test_a_batch_ends_where_it_has_taken_the_steps_or_copies_of_one_publish(db, server, monkeypatch, bound):
+    monkeypatch.setattr(f"distribution_manager.service.relayed_rows.{bound}", 1)
     sns, topic = server.aws("sns"), server.aws("sns").create_topic(Name="t")["TopicArn"]
     server.create("q")
     arn = "arn:aws:sqs:us-east-1:000000000000:q"
