@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from functools import lru_cache
+from heapq import nlargest
 from typing import Annotated
 
 import msgspec
@@ -13,13 +15,15 @@ from shadowq.protocol.value import Value
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
 _ESCAPE = re.compile(r"\\u([0-9a-fA-F]{4})")
+_MARKS = "{}[],:"
+PARTS_CACHED_MAX, WORDS_MAX = 16, 4
 
 
 class Filter(Value, frozen=True):
     """A message has to match all that is given.
 
     ``body``: a part of it. ``attributes``: see ``Subscriber.match``. ``source``: the queue that dead-lettered it.
-    ``loosely``: the part and the body are compared as ``folded``. A node of an older release compares them exactly.
+    ``loosely``: case, JSON's escapes, and white space around its punctuation do not count, except at an older node.
     """
 
     message_id: str = ""
@@ -35,17 +39,31 @@ class Filter(Value, frozen=True):
     def is_in(self, body: str) -> bool:
         if self.body in body:
             return True
-        part = folded(self.body) if self.loosely else ""
-        return bool(part) and part in folded(body)
+        part, words = _part_and_words(self.body) if self.loosely else ("", [])
+        if not part:
+            return False
+        text = _caseless(body)
+        return all(word in text for word in words) and part in _squeezed(text)
 
 
-def folded(text: str) -> str:
-    """The text without what a reader overlooks: case, JSON's escapes, and white space around its punctuation."""
+@lru_cache(maxsize=PARTS_CACHED_MAX)
+def _part_and_words(text: str) -> tuple[str, list[str]]:
+    """Squeezing is slow, and changes no word. So it is spared for a body that lacks one of the longest."""
+    part = _squeezed(_caseless(text))
+    return part, nlargest(WORDS_MAX, re.split(f"[ {re.escape(_MARKS)}]", part), key=len)
+
+
+def _caseless(text: str) -> str:
+    """The text without case and JSON's escapes."""
     if "\\" in text:
         text = _ESCAPE.sub(lambda found: chr(int(found[1], 16)), text).replace("\\", "")
         text = text.encode("utf-16", "surrogatepass").decode("utf-16", "replace")  # joins the halves of an emoji
-    text = " ".join(text.casefold().split())
-    for mark in "{}[],:":
+    return text.casefold()
+
+
+def _squeezed(text: str) -> str:
+    text = " ".join(text.split())
+    for mark in _MARKS:
         text = text.replace(f" {mark}", mark).replace(f"{mark} ", mark)
     return text
 
