@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import json
 import re
+import sys
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Sequence
@@ -28,10 +29,10 @@ from shadowq.text.quoting import excerpt
 POLICY_BYTES_MAX, KEYS_MAX, COMBINATIONS_MAX = 256 * 1024, 5, 150
 NUMERIC_MAX, WILDCARDS_MAX, WILDCARD_POINTS_MAX = 10**9, 3, 100
 STEPS_MAX = 2_000_000
-"""For the messages of one call and all policies together. Their shares add to it. A step takes about 25 ns."""
+"""For the messages of one call: once for the index, and once for all policies together. A step takes about 25 ns."""
 SHARES_MAX = 100
 """The share of a policy shrinks no further, so that an ordinary one decides however many others there are."""
-_VALUE_STEPS, _TEST_STEPS = 8, 25
+_VALUE_STEPS, TEST_STEPS = 8, 25
 """What it costs to file a value in a field or an index, and to call a test."""
 
 _TEXT_OPERATORS = ("prefix", "suffix", "wildcard", "equals-ignore-case")
@@ -49,12 +50,12 @@ class FilterPolicyError(RejectedError):
 
 
 class Budget:
-    steps = 0
+    steps = index_steps = 0
     _steps_max = STEPS_MAX
 
     def grant_share(self, policies: int) -> None:
         """The next policy may take what the others have left, and at least an equal share."""
-        self._steps_max = max(STEPS_MAX, self.steps + STEPS_MAX // min(policies, SHARES_MAX))
+        self._steps_max = max(self.index_steps + STEPS_MAX, self.steps + STEPS_MAX // min(policies, SHARES_MAX))
 
     def spend(self, steps: int) -> None:
         if self.steps + steps > self._steps_max:
@@ -65,15 +66,15 @@ class Budget:
         self.steps += steps
 
 
-class _Field:
+class Field:
     """All that a message has at one path. Its children stay closed until a policy names them."""
 
     def __init__(self, found: list[Any], budget: Budget) -> None:
         self.budget, self.spend = budget, budget.spend
         self.closed: dict[str, list[Any]] = defaultdict(list)
-        self.opened: dict[str, _Field] = {}
+        self.opened: dict[str, Field] = {}
         self.scalars: list[Any] = []
-        self.spend(5 * _TEST_STEPS + _VALUE_STEPS * len(found))
+        self.spend(5 * TEST_STEPS + _VALUE_STEPS * len(found))
         pending = list(found)
         for value in pending:
             if type(value) is list:
@@ -90,11 +91,11 @@ class _Field:
                 self.scalars.append(value)
         self.values = set(map(_identity, self.scalars))
 
-    def at(self, path: Sequence[str]) -> _Field:
+    def at(self, path: Sequence[str]) -> Field:
         field = self
         for name in path:
             if name not in field.opened:
-                field.opened[name] = _Field(field.closed.get(name, []), self.budget)
+                field.opened[name] = Field(field.closed.get(name, []), self.budget)
             field = field.opened[name]
         return field
 
@@ -124,7 +125,7 @@ class _Field:
 
     @cached_property
     def addresses(self) -> list[int]:
-        self.spend(_TEST_STEPS * len(self.texts))
+        self.spend(TEST_STEPS * len(self.texts))
         return sorted(filter(None, map(_address, self.texts)))
 
 
@@ -136,13 +137,13 @@ class Candidate:
         self._parsed: dict[str, list[Any] | str] = {}
 
     @cached_property
-    def body(self) -> _Field | None:
+    def body(self) -> Field | None:
         """Return the parsed body, or None unless it is a JSON object."""
         found = self._parse(self._body, "body") if self._body.lstrip().startswith("{") else []
-        return _Field(found, self._budget) if found else None
+        return Field(found, self._budget) if found else None
 
     @cached_property
-    def attributes(self) -> _Field | None:
+    def attributes(self) -> Field | None:
         """Return the attributes that count, or None: SNS then matches nothing, not even ``"exists": false``."""
         found: dict[str, Any] = {}
         for name, data_type, value in self._attributes:
@@ -154,7 +155,7 @@ class Candidate:
                 found[name] = int(value) if len(value) < 100 and value.lstrip("+-").isdigit() else float(value)
             else:
                 found[name] = value
-        return _Field([found], self._budget) if found else None
+        return Field([found], self._budget) if found else None
 
     def _parse(self, text: str, what: str) -> list[Any]:
         """The one value of the text, or none if it is not JSON. All policies need it, so none is charged for it."""
@@ -205,7 +206,9 @@ def _address(text: str) -> int:
 
 # --- matching ------------------------------------------------------------------------------------------------------
 
-_Test = Callable[[_Field], bool]
+_Test = Callable[[Field], bool]
+_Clue = bool | tuple[str, Any, Any]
+"""What a test needs at least: that the field has values or has none, or (a property of Field, lowest, highest)."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -214,11 +217,12 @@ class _Condition:
 
     exact: set[object]
     tests: list[_Test]
+    clues: list[_Clue]
     combinations: int
     wildcard_points: int
 
-    def holds(self, field: _Field) -> bool:
-        field.spend(_TEST_STEPS * len(self.tests) + min(len(self.exact), len(field.values)))
+    def holds(self, field: Field) -> bool:
+        field.spend(TEST_STEPS * len(self.tests) + min(len(self.exact), len(field.values)))
         return not self.exact.isdisjoint(field.values) or any(test(field) for test in self.tests)
 
 
@@ -241,7 +245,7 @@ class FilterPolicy:
             root.spend(_VALUE_STEPS)
             for path, condition in alternative.items():
                 if condition not in known:
-                    root.spend(_TEST_STEPS + 2 * len(path))
+                    root.spend(TEST_STEPS + 2 * len(path))
                     known[condition] = condition.holds(root.at(path))
                 if not known[condition]:
                     break
@@ -260,7 +264,7 @@ def _has_prefix(ordered: list[str], prefix: str) -> bool:
     return place < len(ordered) and ordered[place].startswith(prefix)
 
 
-def _lacks_affix(has: Callable[[str, tuple[str, ...]], bool], affixes: tuple[str, ...], field: _Field) -> bool:
+def _lacks_affix(has: Callable[[str, tuple[str, ...]], bool], affixes: tuple[str, ...], field: Field) -> bool:
     """Return whether any value has none of these prefixes, or suffixes."""
     if len(field.values) > len(field.texts):
         return True
@@ -271,7 +275,7 @@ def _lacks_affix(has: Callable[[str, tuple[str, ...]], bool], affixes: tuple[str
     return False
 
 
-def _has_fit(field: _Field, parts: list[str]) -> bool:
+def _has_fit(field: Field, parts: list[str]) -> bool:
     """Most texts lack the longest part, which is quick to see. At worst, a search compares all of it at each place."""
     longest = max(parts, key=len)
     if len(longest) > field.characters:
@@ -280,12 +284,12 @@ def _has_fit(field: _Field, parts: list[str]) -> bool:
     return any(_fits(field, text, parts) for text in field.texts if longest in text)
 
 
-def _fits(field: _Field, text: str, parts: list[str]) -> bool:
+def _fits(field: Field, text: str, parts: list[str]) -> bool:
     """Return whether the text matches a wildcard pattern. ``parts`` is what stands between the pattern's stars.
 
     IAM's matcher will not do: it has "?", and no escapes.
     """
-    field.spend(_TEST_STEPS + len(text) * (1 + sum(4 + len(part) for part in parts[1:-1])) // 128)
+    field.spend(TEST_STEPS + len(text) * (1 + sum(4 + len(part) for part in parts[1:-1])) // 128)
     if len(parts) == 1:
         return text == parts[0]
     start, end = len(parts[0]), len(text) - len(parts[-1])
@@ -375,9 +379,11 @@ def _read_condition(rules: list[Any], level: int) -> _Condition:
     if any(isinstance(rule, list) for rule in rules):
         _refuse("Match value must be String, number, true, false, or null")
     points: list[int] = []
-    tests = [_read_test(*_only_item(rule), points) for rule in rules if isinstance(rule, dict)]
+    read = [_read_test(*_only_item(rule), points) for rule in rules if isinstance(rule, dict)]
     exact = {_identity(rule) for rule in rules if not isinstance(rule, dict)}
-    return _Condition(exact, tests, len(rules) * level, sum(points) * len(points))
+    return _Condition(
+        exact, [one[0] for one in read], [one[1] for one in read], len(rules) * level, sum(points) * len(points)
+    )
 
 
 def _only_item(expression: dict[str, Any]) -> tuple[str, Any]:
@@ -386,40 +392,46 @@ def _only_item(expression: dict[str, Any]) -> tuple[str, Any]:
     return next(iter(expression.items()))
 
 
-def _read_test(operator: str, operand: Any, points: list[int]) -> _Test:
+def _read_test(operator: str, operand: Any, points: list[int]) -> tuple[_Test, _Clue]:
     """``points`` gets an entry for each wildcard pattern."""
     if operator in _TEXT_OPERATORS:
         return _read_text_test(operator, _text(operator, operand), points)
     if operator == "anything-but":
-        return _read_exclusion(operand, points)
+        return _read_exclusion(operand, points), True
     if operator == "numeric":
         low, high = _read_range(operand)
-        return lambda field: _has_between(field.numbers, low, high)
+        return (lambda field: _has_between(field.numbers, low, high)), ("numbers", low, max(low, high))
     if operator == "cidr":
         first, last = _read_network(_text("prefix", operand))  # SNS's error names the wrong operator, too.
-        return lambda field: _has_between(field.addresses, first, last)
+        return (lambda field: _has_between(field.addresses, first, last)), ("addresses", first, last)
     if operator != "exists":
         _refuse(f"Unrecognized match type {operator}")
     if not isinstance(operand, bool):
         _refuse("exists match pattern must be either true or false.")
-    return (lambda field: not field.values <= {None, ""}) if operand else (lambda field: not field.values)
+    return (lambda field: not field.values <= {None, ""}) if operand else (lambda field: not field.values), operand
 
 
 def _text(operator: str, operand: object) -> str:
     return operand if isinstance(operand, str) else _refuse(f"{operator} match pattern must be a string")
 
 
-def _read_text_test(operator: str, text: str, points: list[int]) -> _Test:
+def _read_text_test(operator: str, text: str, points: list[int]) -> tuple[_Test, _Clue]:
     if operator == "prefix":
-        return lambda field: _has_prefix(field.texts, text)
+        return (lambda field: _has_prefix(field.texts, text)), _beginning("texts", text)
     if operator == "suffix":
         backwards = text[::-1]
-        return lambda field: _has_prefix(field.backwards, backwards)
+        return (lambda field: _has_prefix(field.backwards, backwards)), _beginning("backwards", backwards)
     if operator == "wildcard":
         parts = _read_wildcard(text, points)
-        return lambda field: _has_fit(field, parts)
+        longer_end = ("texts", parts[0]) if len(parts[0]) >= len(parts[-1]) else ("backwards", parts[-1][::-1])
+        return (lambda field: _has_fit(field, parts)), _beginning(*longer_end)
     lowered = text.lower()
-    return lambda field: lowered in field.lowered
+    return (lambda field: lowered in field.lowered), ("lowered", lowered, lowered)
+
+
+def _beginning(view: str, prefix: str) -> _Clue:
+    stem = prefix.rstrip(chr(sys.maxunicode))
+    return (view, prefix, stem[:-1] + chr(ord(stem[-1]) + 1)) if stem else True
 
 
 def _read_exclusion(operand: Any, points: list[int]) -> _Test:

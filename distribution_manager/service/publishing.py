@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from functools import reduce
 from typing import NamedTuple
 
 from msgspec.structs import astuple, replace
@@ -19,6 +20,7 @@ from distribution_manager.core.events import CopiesUndeliverable
 from distribution_manager.core.queue_config.keeper_queues import keeper_name
 from distribution_manager.core.queue_config.topic_attributes import Consent, Subscription, subscriptions_of
 from distribution_manager.service.errors import NoSuchQueueError, QueueUnavailableError
+from distribution_manager.service.filter_index import FilterIndex
 from distribution_manager.service.filter_policies import Budget, Candidate, FilterPolicy, read_filter_policy
 from distribution_manager.service.retry_headers import Invocation
 from distribution_manager.service.send_calls import SendCalls, SendOutcomes, charge
@@ -48,6 +50,8 @@ class _Audience(NamedTuple):
     listed: QueueMetadata
     topic: QueueMetadata
     routes: list[_Route]
+    indexes: list[FilterIndex]
+    """For the attributes, and for the body. Each route has the bit of its place."""
 
 
 class Publisher:
@@ -107,12 +111,13 @@ class Publisher:
             if known is None:
                 self._audiences = {key: one for key, one in self._audiences.items() if key in self._directory.queues}
             before = {route.subscription: route for route in (known.routes if known else ())}
-            audience = _Audience(listed, topic, [])
+            audience = _Audience(listed, topic, [], [FilterIndex(on_body=False), FilterIndex(on_body=True)])
             async for one in one_by_one([one for one in subscriptions_of(topic.attributes) if one.is_live], 0):
                 recipient = Recipient(one.queue, "" if one.raw else one.id, one.fallback)
                 route = before.get(one) or _Route(
                     one, recipient, read_filter_policy(one.filter_policy or "{}", one.scope)
                 )
+                audience.indexes[route.filter_policy.on_body].add(route.filter_policy, 1 << len(audience.routes))
                 audience.routes.append(route)
             self._audiences[listed.queue_id] = audience
             return audience
@@ -126,17 +131,20 @@ class Publisher:
         """
         name = audience.topic.name
         candidates = [Candidate(one.body, unpack_attributes(one.attributes), budget) for one, _ in messages]
+        selected = [sum(index.select(one) for index in audience.indexes) for one in candidates]
+        budget.index_steps = budget.steps
+        places = [place for place, bit in enumerate(f"{reduce(int.__or__, selected, 0):b}"[::-1]) if bit == "1"]
         keeper = keeper_name(audience.topic) if self._queues.supports(versions.KEPT_COPIES) else ""
         chosen: list[list[Recipient]] = [[] for _ in messages]
         refused: list[Recipient] = []
         undecided = ""
-        async for listed in one_by_one(audience.routes, 0):
-            route = self._checked(name, listed)
-            budget.grant_share(len(audience.routes))
-            for candidate, recipients in zip(candidates, chosen, strict=True):
+        async for place in one_by_one(places, 0):
+            route = self._checked(name, audience.routes[place])
+            budget.grant_share(len(places))
+            for candidate, bits, recipients in zip(candidates, selected, chosen, strict=True):
                 recipient = route.recipient
                 try:
-                    if not route.filter_policy.matches(candidate):
+                    if not (bits >> place & 1 and route.filter_policy.matches(candidate)):
                         continue
                 except InvalidMessageError as error:
                     undecided = undecided or f"{error} Matching stopped at subscription {route.subscription.id}."
