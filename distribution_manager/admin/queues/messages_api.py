@@ -1,7 +1,7 @@
 """``/admin/messages``: GET gives a page of messages, POST does one step of an act, POST to ``send`` sends one.
 
 GET of ``causes`` does one step of grouping them.
-docs/messages.md has the parameters. Without ``bodies=1``, which needs its own role, nothing tells what a message says:
+The OpenAPI file has the parameters. Without ``bodies=1``, which needs its own role, nothing tells what a message says:
 neither an answer, nor whether a filter matches.
 """
 
