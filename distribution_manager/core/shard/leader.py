@@ -138,7 +138,8 @@ class Leader:
         self.membership.log_members(seq, takeover.former)
         for request in arrived:
             self.take(request)
-        # the first send to a new or restored shard must tell the disks that the queue's record is committed
+        # the first send to a new or restored shard must tell the disks that the queue's record is committed;
+        # acknowledging it earlier would be unsafe with wrong clocks after a power loss
         if all(answer.queue_version for answer in takeover.fenced.values()):
             self._sequence()
         # the longest logs first: a replica that is far behind copies from one of them
