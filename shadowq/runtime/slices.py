@@ -18,11 +18,11 @@ REST_SECONDS = 0.002
 two; Prometheus waits for ten."""
 
 
-async def in_slices[T](items: Iterable[T], rest_s: float | None = None) -> AsyncIterator[list[T]]:
-    """Returns STEP items at a time. After every SLICE_SECONDS, it rests, by default for REST_SECONDS."""
+async def in_slices[T](items: Iterable[T], rest_s: float | None = None, step: int = 0) -> AsyncIterator[list[T]]:
+    """Returns ``step`` or STEP items at a time. After every SLICE_SECONDS, it rests, by default for REST_SECONDS."""
     until_s = time.perf_counter() + SLICE_SECONDS
     rest = iter(items)
-    while some := list(islice(rest, STEP)):
+    while some := list(islice(rest, step or STEP)):
         yield some
         if time.perf_counter() >= until_s:
             await asyncio.sleep(REST_SECONDS if rest_s is None else rest_s)
@@ -30,7 +30,6 @@ async def in_slices[T](items: Iterable[T], rest_s: float | None = None) -> Async
 
 
 async def one_by_one[T](items: list[T], rest_s: float | None = None) -> AsyncIterator[T]:
-    """As ``in_slices``, for work that takes longer than the iteration."""
-    async for some in in_slices(items, rest_s):
-        for item in some:
-            yield item
+    """As ``in_slices``, for work that takes longer than the iteration. The time is looked at after each item."""
+    async for (item,) in in_slices(items, rest_s, step=1):
+        yield item

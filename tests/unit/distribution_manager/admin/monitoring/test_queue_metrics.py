@@ -170,7 +170,6 @@ async def test_whoever_asks_while_a_page_is_made_gets_the_same_one() -> None:
 async def test_the_event_loop_goes_on_between_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(slices, "SLICE_SECONDS", 0)
     monkeypatch.setattr(slices, "REST_SECONDS", 0)
-    monkeypatch.setattr(slices, "STEP", 1)
     seen: list[str] = []
 
     async def make_page() -> None:
