@@ -217,7 +217,9 @@ BALANCE_AFTER_MS_DEFAULT = 300_000
 LEARNER_TIMEOUT_MS = 10_000
 """If a learner has been out of reach for this long, another node is chosen."""
 LEARNERS_MAX = 4
-"""Learners that copy at the same time, for all shards of a manager. Nodes also bound their bytes per second."""
+"""Deep shards that a manager has copied at the same time. Nodes also bound their copies and bytes per second."""
+LEARNER_BYTES_MIN, LEARNER_BYTES_MAX = 1 * MIB, 16 * MIB
+"""An empty shard counts for the first, which stands for its changes in etcd. A deep one counts for the second."""
 LEARNER_SLOT_MS = 600_000
 """A learner that has not joined after this long goes on, but no longer counts towards LEARNERS_MAX: it might be stuck,
 and others would wait for it. A node that cannot take a shard at all is not asked again for this long."""

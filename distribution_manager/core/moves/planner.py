@@ -7,7 +7,7 @@ Model: rules read one Snapshot of the load, and return a move with its reason. A
     primary      leave_drained     a few shards        nothing
     primary      leave_cut_link    the same            a slot
     primary      PATIENT_RULES     the same            cool-down; a slot; a like move that has failed
-    replica      Repair, Growth    a few shards        LEARNERS_MAX
+    replica      Repair, Growth    a few shards        the bytes that are being copied
     replica      NodeBalance       uneven nodes        a repair; cool-down; the cluster's one slot for replicas
     owner        OwnerBalancer     uneven managers     two uneven sweeps in a row
 

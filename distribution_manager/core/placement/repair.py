@@ -3,7 +3,8 @@
 Model: every tick checks a few shards and wakes the owners of those whose replica set is wrong. An owner reports when
 its shard's record may change (events.RecordIdle). It then gets the next step from repair_plan.py.
 A step may add a learner: a node that copies the shard and then joins the replica set.
-Invariant: a manager has at most LEARNERS_MAX learners that began less than LEARNER_SLOT_MS ago.
+Invariant: a manager adds a learner only while those that began less than LEARNER_SLOT_MS ago have fewer bytes to copy
+than LEARNERS_MAX deep shards count for. So it copies a few deep shards at a time, or many small ones.
 """
 
 from __future__ import annotations
@@ -12,7 +13,13 @@ from distribution_manager.core.consensus.membership_steps import AddLearner, Mem
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.etcd.records import QueueMetadata, ShardRecord
 from distribution_manager.core.events import ReplicasMissing
-from distribution_manager.core.limits import LEARNER_SLOT_MS, LEARNER_TIMEOUT_MS, LEARNERS_MAX
+from distribution_manager.core.limits import (
+    LEARNER_BYTES_MAX,
+    LEARNER_BYTES_MIN,
+    LEARNER_SLOT_MS,
+    LEARNER_TIMEOUT_MS,
+    LEARNERS_MAX,
+)
 from distribution_manager.core.ownership import Ownership
 from distribution_manager.core.placement.placement import Site
 from distribution_manager.core.placement.queue_preferences import for_shard, preferences_of
@@ -21,6 +28,7 @@ from distribution_manager.core.placement.topology import Topology, forbidden
 from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard_scan import ShardScan
 from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.limits import MESSAGE_BYTES_MAX, MESSAGE_WEIGHT_BYTES
 
 
 class Repair:
@@ -169,13 +177,23 @@ class Repair:
         preferences = preferences_of(for_shard(metadata, leader.shard))
         step = next_step(situation, self._topology, {self._env.region: 1.0}, preferences)
         self._report_missing(leader, 0 if step is not None or record.learner else situation.missing)
-        if isinstance(step, AddLearner) and shard not in self.learners and self._slots_taken() >= LEARNERS_MAX:
+        if isinstance(step, AddLearner) and shard not in self.learners and not self._has_room():
             return None
         return step
 
-    def _slots_taken(self) -> int:
+    def _has_room(self) -> bool:
         now_ms = self._env.now.monotonic_ms
-        return sum(now_ms - self._begun_ms[shard] < LEARNER_SLOT_MS for shard in self.learners)
+        copying = (shard for shard in self.learners if now_ms - self._begun_ms[shard] < LEARNER_SLOT_MS)
+        return sum(map(self._counted_bytes, copying)) < LEARNERS_MAX * LEARNER_BYTES_MAX
+
+    def _counted_bytes(self, shard: ShardKey) -> int:
+        """A shard of unknown size counts as deep. The sizes of messages in an outbox are not reported."""
+        leader = self._ownership.leader(shard)
+        summary = None if leader is None else leader.summary
+        if summary is None:
+            return LEARNER_BYTES_MAX
+        size_bytes = summary.held_bytes + summary.held * MESSAGE_WEIGHT_BYTES + summary.outbox * MESSAGE_BYTES_MAX
+        return min(LEARNER_BYTES_MIN + size_bytes, LEARNER_BYTES_MAX)
 
     def _set_learner(self, shard: ShardKey, learner: str) -> None:
         if self.learners.get(shard) != learner:

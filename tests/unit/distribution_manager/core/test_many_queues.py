@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 from collections import Counter
+from math import ceil
 from types import FunctionType, ModuleType
 
 import msgspec
@@ -11,9 +12,11 @@ import pytest
 
 from distribution_manager.core.consensus import replication_and_commit
 from distribution_manager.core.etcd.records import (
+    Drain,
     Tombstone,
     encode_record,
     meta_key,
+    node_drain_key,
     queue_key,
     shard_record_key,
     tombstone_key,
@@ -25,11 +28,15 @@ from distribution_manager.core.limits import (
     CLAIMS_RECORDED_MAX,
     IDLE_AFTER_MS,
     IDLE_OWNERS_TOLD_MAX,
+    LEARNER_BYTES_MAX,
+    LEARNER_BYTES_MIN,
+    LEARNERS_MAX,
     SHARD_LISTS_INTERVAL_MS,
     TIMERS_PER_TURN_MAX,
 )
 from distribution_manager.core.manager_messages import Handoff, Verdict
 from distribution_manager.core.timers import STALE_SLACK, Timers
+from shadow_nodes.core.machine import Machine
 from shadowq.protocol.commands import Content, Receive, Seal, Send, shard_key
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
 from shadowq.protocol.node_messages import Appended, Fence, Shards
@@ -42,9 +49,9 @@ QUEUES = 4 * IDLE_OWNERS_TOLD_MAX
 SEND = Send([Content("body")])
 
 
-def crowded(managers: int = 1) -> World:
+def crowded(managers: int = 1, spares: str = "") -> World:
     """m1 owns all queues. SHARD is the last one whose owner is told any news."""
-    world = World(managers=managers)
+    world = World(managers=managers, spares=spares)
     numbers = range(100, 99 + QUEUES)
     for number in numbers:
         queue = msgspec.structs.replace(world.queue, queue_id=f"{number:016x}", name=f"q{number}")
@@ -63,6 +70,24 @@ def crowded(managers: int = 1) -> World:
 
 def primaries(world: World) -> Counter[str]:
     return Counter(owner.record.primary for owner in world.managers["m1"].owners.values())
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("held_bytes", [0, LEARNER_BYTES_MAX // 4, 100 * LEARNER_BYTES_MAX])
+def test_an_evacuation_copies_many_small_queues_at_once_and_few_deep_ones(held_bytes, monkeypatch):
+    summary = Machine.summary
+    monkeypatch.setattr(
+        Machine, "summary", lambda *given: msgspec.structs.replace(summary(*given), held_bytes=held_bytes)
+    )
+    world, most = crowded(spares="d"), 0
+    core = world.managers["m1"].core
+    world.put(node_drain_key("c"), encode_record(Drain(since_ms=1, evacuate=True)))
+    for _ in range(60):
+        world.run(50)
+        most = max(most, sum(bool(record.learner) for record, _ in core.directory.shards.values()))
+    each_bytes = min(LEARNER_BYTES_MIN + held_bytes, LEARNER_BYTES_MAX)
+    assert most == ceil(LEARNERS_MAX * LEARNER_BYTES_MAX / each_bytes)
+    assert core.planner.repair.finished >= min(QUEUES, 3 * most)
 
 
 @pytest.mark.medium
