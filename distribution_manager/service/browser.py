@@ -55,6 +55,8 @@ SCAN_PAGE_MESSAGES = 100
 SCAN_REST_SECONDS_MAX = 0.05
 """A scan rests as long as its last page took, up to this limit. Any longer time was network delay, not work."""
 PACED_PAGES_PER_SECOND = 10
+REPAIRED_PER_ENTRY_MAX = 200
+"""Every replica works on these messages without a break: a few milliseconds."""
 
 Verb = Literal["copy", "delete", "move", "redrive", "release"]
 _ACTS = {"delete": Act.DELETE, "move": Act.MOVE, "redrive": Act.MOVE, "release": Act.RELEASE}
@@ -146,7 +148,8 @@ class MessageBrowser:
             return replace(step, cursor=Cursor(ends=job.ends or await self._ends(queue, seqs)))
         until_s = time.monotonic() + STEP_SECONDS
         copies = job.verb == "copy" and not job.dry_run
-        messages_max = MESSAGES_PER_ACCEPT_MAX if copies else EXPIRE_PER_ENTRY_MAX
+        messages_max = MESSAGES_PER_ACCEPT_MAX if copies else REPAIRED_PER_ENTRY_MAX
+        messages_max = EXPIRE_PER_ENTRY_MAX if job.dry_run else messages_max
         if rate := 0 if job.dry_run else job.rate:
             messages_max = min(messages_max, max(1, rate // PACED_PAGES_PER_SECOND))
         while step.cursor and (began_s := time.monotonic()) < until_s and not 0 < rate * STEP_SECONDS <= step.done:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 from typing import Annotated
 
 import msgspec
@@ -35,7 +36,7 @@ class Filter(Value, frozen=True):
     def is_in(self, body: str) -> bool:
         if self.body in body:
             return True
-        part = folded(self.body) if self.loosely else ""
+        part = _folded_part(self.body) if self.loosely else ""
         return bool(part) and part in folded(body)
 
 
@@ -48,6 +49,9 @@ def folded(text: str) -> str:
     for mark in "{}[],:":
         text = text.replace(f" {mark}", mark).replace(f"{mark} ", mark)
     return text
+
+
+_folded_part = lru_cache(maxsize=1)(folded)
 
 
 class Cursor(Value, frozen=True):

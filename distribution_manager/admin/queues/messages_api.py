@@ -50,6 +50,7 @@ from shadowq.protocol.message_rules import (
 from shadowq.protocol.task_options import KEEP_ORIGINALS
 from shadowq.protocol.tasks import Phase
 from shadowq.protocol.topics import ATTRIBUTES_MAX, COPY_BYTES_MAX
+from shadowq.runtime.slices import one_by_one
 from shadowq.telemetry.logs import time_text
 
 PAGE_MESSAGES_DEFAULT = PAGE_MESSAGES_MAX // 10
@@ -71,7 +72,7 @@ class MessagesApi(Handlers):
         queue, bodies = await self._only_queue(query["queue"]), query.get("bodies") == "1"
         limit = query.get("limit", PAGE_MESSAGES_DEFAULT)
         found, step = await self._browser.page(queue, _wanted(query), _start(query), limit, contents=bodies)
-        messages = [shown_message(one, bodies=bodies) for one in found]
+        messages = [shown_message(one, bodies=bodies) async for one in one_by_one(found, rest_s=0)]
         return {"messages": messages, "examined": step.examined, "held": step.held, "cursor": _cursor_text(step)}
 
     @handles(routes.CAUSES, _ERRORS)

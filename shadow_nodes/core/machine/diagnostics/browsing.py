@@ -26,6 +26,8 @@ from shadowq.protocol.tasks import Phase, failures_bytes
 EXAMINED_PER_PAGE_MAX = 1_000
 READ_PER_PAGE_BYTES_MAX = ENTRY_BYTES_MAX
 """The node does nothing else meanwhile."""
+FOLDING_COST = 8
+"""A loose comparison takes so many times as long for each byte."""
 
 
 def browse(state: State, asked: Browse, now_ms: int) -> Browsed:
@@ -48,7 +50,7 @@ def browse(state: State, asked: Browse, now_ms: int) -> Browsed:
         if message.key in fitting:
             blank = Content("", group_id=message.group_id)
             content = next(contents) if reads else blank
-            read_bytes += content_bytes(content)
+            read_bytes += content_bytes(content) * (FOLDING_COST if wanted.loosely and wanted.body else 1)
             if wanted.is_in(content.body) and has_attributes(content, wanted.attributes):
                 phase, until_ms = _phase(message, now_ms)
                 shown = received(state, message, content if asked.contents else blank)
@@ -65,8 +67,10 @@ def browse(state: State, asked: Browse, now_ms: int) -> Browsed:
 def _after(state: State, cursor: Cursor, end_key: int, count: int) -> Iterator[tuple[Message, tuple[int, int] | None]]:
     """The next ``count`` messages at least, and for those of the tail (which list, position)."""
     messages = state.table.messages
-    window = list(range(cursor.key + 1, min(cursor.key + 1 + count, end_key)))
-    if not all(key in messages for key in window):  # a FIFO queue's window is too large to search for every page
+    # A FIFO queue's window is too large to search for every page. So the next keys are tried, while that is cheaper.
+    near = range(cursor.key + 1, min(cursor.key + 1 + len(messages), end_key))
+    window = list(islice(filter(messages.__contains__, near), count))
+    if len(window) < count and near.stop < end_key:
         window = nsmallest(count, [key for key in messages if cursor.key < key < end_key])
     return merge(
         ((messages[key], None) for key in window),
