@@ -17,8 +17,16 @@ from distribution_manager.core.etcd.records import (
 from distribution_manager.core.metadata.revocations import Credential
 from shadowq.protocol.copies import Loaded
 from shadowq.protocol.errors import ProtocolError
+from shadowq.protocol.limits import KIB
+from shadowq.protocol.node_messages import LOG_START, Position
 
 LOG_BEGINS_LATER: Final = "the node's log begins later"
+MARKS_MAX: Final = 25
+"""In one request. The manager works on them all at once."""
+BRIEF_BYTES_MAX: Final = 256 * KIB
+"""Many copies of up to this size may be under way at once."""
+SNAPSHOTS_MAX: Final = 2
+"""At a time. A node serves four, and repairs need some."""
 
 
 class Access(msgspec.Struct, frozen=True):
@@ -63,13 +71,17 @@ class RestoredQueue(QueueMetadata, frozen=True):
 
 
 class Mark(msgspec.Struct, frozen=True):
-    """The shard's log has all acknowledged operations up to ``seq``. ``nodes`` have that entry, the nearest first."""
+    """The shard's log has all acknowledged operations up to ``seq``. ``nodes`` have that entry, the nearest first.
+
+    ``last``: that entry, if the log of one of them ends with it.
+    """
 
     unix_ms: int
     seq: int = 0
     nodes: list[str] = []
     messages: int = 0
     deleted: bool = False
+    last: Position = LOG_START
 
 
 class LoadAnswer(msgspec.Struct, frozen=True):

@@ -13,10 +13,19 @@ class MarkQuery(CatalogQuery):
     shard: str
 
 
+class MarksQuery(CatalogQuery):
+    """``shards``: with commas between them."""
+
+    shards: str
+
+
 class CopyQuery(TypedDict):
+    """``brief``, with any value: cut the stream off unless it is short."""
+
     shard: str
     node: str
     after: NotRequired[str]
+    brief: NotRequired[str]
 
 
 class CheckQuery(TypedDict, total=False):

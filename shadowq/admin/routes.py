@@ -365,6 +365,9 @@ BACKUP_CATALOG = Get[backup.CatalogQuery, bytes](
 BACKUP_MARK = Get[backup.MarkQuery, bytes](
     "/admin/backup/mark", "look", "Find the end of a shard's log.", encoding="msgpack", internal=True
 )
+BACKUP_MARKS = Get[backup.MarksQuery, bytes](
+    "/admin/backup/marks", "look", "Find the ends of several shards' logs.", encoding="msgpack", internal=True
+)
 BACKUP_COPY = Get[backup.CopyQuery, bytes](
     "/admin/backup/copy", "administer", "Stream a replica's snapshot or log.", encoding="binary", internal=True
 )

@@ -15,6 +15,7 @@ from urllib3.exceptions import HTTPError
 from shadowq_tools.backup.bucket_versions import BucketVersions
 from shadowq_tools.backup.errors import BackupError
 from shadowq_tools.backup.lock import LOCK
+from shadowq_tools.backup.work import SMALL_THREADS, THREADS
 
 CONNECT_SECONDS_MAX = 10
 SILENCE_SECONDS_MAX = 30
@@ -43,6 +44,7 @@ class BucketTarget:
         config = Config(
             connect_timeout=CONNECT_SECONDS_MAX,
             read_timeout=SILENCE_SECONDS_MAX,
+            max_pool_connections=THREADS + SMALL_THREADS,
             retries={"mode": "standard"},
             # many stores refuse boto3's default CRC checksums; all know Content-MD5, which Object Lock accepts, too
             request_checksum_calculation="when_required",

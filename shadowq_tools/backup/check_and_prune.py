@@ -11,8 +11,9 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from shadowq_tools.backup.errors import BackupError, DamagedError
+from shadowq_tools.backup.manifest import Manifest
 from shadowq_tools.backup.repository import Repository, chunk_name, manifest_name, writing
-from shadowq_tools.backup.work import Work
+from shadowq_tools.backup.work import Work, always
 
 DAY_MS = 86_400_000
 LAST_COPY_KEPT_MS = 30 * DAY_MS
@@ -29,8 +30,8 @@ class Keep(NamedTuple):
     daily: int = 0
 
 
-def damaged_chunks(repository: Repository, chunks: Collection[str], work: Work) -> dict[str, str]:
-    """Reads all of them. Returns what is wrong with which."""
+def damaged_chunks(repository: Repository, manifest: Manifest, chunks: Collection[str], work: Work) -> dict[str, str]:
+    """Reads these chunks of the backup. Returns what is wrong with which."""
     damaged: dict[str, str] = {}
 
     def read(chunk: str) -> None:
@@ -39,7 +40,7 @@ def damaged_chunks(repository: Repository, chunks: Collection[str], work: Work) 
         except DamagedError as error:
             damaged[chunk] = str(error)
 
-    work.each("checking", len(chunks), chunks, read)
+    work.each("checking", len(chunks), chunks, read, manifest.small_chunks().__contains__)
     return damaged
 
 
@@ -50,11 +51,12 @@ def check(repository: Repository, work: Work) -> dict[int, str]:
     seen: set[str] = set()
     for number in repository.numbers():
         try:
-            chunks = repository.manifest(number).chunks()
+            manifest = repository.manifest(number)
         except DamagedError as error:
             problems[number] = str(error)
             continue
-        damaged |= damaged_chunks(repository, chunks - seen, work)
+        chunks = manifest.chunks()
+        damaged |= damaged_chunks(repository, manifest, chunks - seen, work)
         seen |= chunks
         problems[number] = min((damaged[chunk] for chunk in chunks & damaged.keys()), default="")
     return {number: problems[number] for number in repository.numbers() if number in problems}
@@ -98,5 +100,5 @@ def prune(repository: Repository, keep: Keep, work: Work, *, dry_run: bool = Fal
 
         if not dry_run:
             writer.remove(map(manifest_name, sorted(removed)))
-            work.each("removing", len(unused), unused, remove)
+            work.each("removing", len(unused), unused, remove, always)
         return sorted(kept), sorted(removed)

@@ -9,15 +9,17 @@ is written to a place that is not known to be in one of them, unless the operato
 from __future__ import annotations
 
 import secrets
+from collections.abc import Iterable
 from contextlib import suppress
+from itertools import batched, compress
 
 from msgspec.structs import replace
 
-from distribution_manager.admin.backup_messages import Access, Catalog, decode
+from distribution_manager.admin.backup_messages import MARKS_MAX, Access, Catalog, Mark, decode
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.placement.queue_preferences import preferences_of
 from shadowq.admin import routes
-from shadowq.admin.backup import BackupRecord
+from shadowq.admin.backup import BackupRecord, MarksQuery
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.now import utc_text
 from shadowq.protocol import versions
@@ -29,7 +31,7 @@ from shadowq_tools.backup.errors import BackupError, DamagedError, RestoreFirstE
 from shadowq_tools.backup.manifest import Manifest, ShardCopy
 from shadowq_tools.backup.repository import Repository, Writer, writing
 from shadowq_tools.backup.shard_copier import ShardCopier
-from shadowq_tools.backup.work import Work
+from shadowq_tools.backup.work import Work, always
 
 ROUNDS_MAX = 5
 ANY_REGION = "any"
@@ -190,7 +192,29 @@ class _Backup:
             for queue in filter(self._is_allowed, catalog.queues)
             for shard in queue.shard_keys
         }
-        self._work.each(text, len(self._copiers), self._copiers.values(), ShardCopier.catch_up)
+        pages = list(
+            batched((shard for shard, one in self._copiers.items() if not one.failure), MARKS_MAX, strict=False)
+        )
+        marks = {shard: mark for page in self._work.each(text, len(pages), pages, self._marks) for shard, mark in page}
+
+        def is_left(copier: ShardCopier) -> bool:
+            mark = marks.get(copier.shard)
+            return mark is None or mark.deleted or not copier.catch_up_briefly(mark)
+
+        copiers = self._copiers.values()
+        left = list(compress(copiers, self._work.each(text, len(copiers), copiers, is_left, always)))
+        self._work.each(text, len(left), left, ShardCopier.catch_up)
+
+    def _marks(self, shards: tuple[ShardKey, ...]) -> Iterable[tuple[ShardKey, Mark]]:
+        """Those that are quickly found. The other shards ask for their own, and deal with failures."""
+        self._work.advance(1)
+        query: MarksQuery = {"shards": ",".join(shards)}
+        if self._survivors:
+            query["survivors"] = "1"
+        with suppress(ClusterError):
+            return decode(self._admin.call(routes.BACKUP_MARKS(query)), dict[ShardKey, Mark]).items()
+        self._admin.call(routes.HEALTH())  # without a manager, the backup ends here
+        return ()
 
     def _kept(self, shard: ShardKey) -> ShardCopy | None:
         """The former backup's copy, if none of its objects is missing."""

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from distribution_manager.admin.backup_messages import Access
+from distribution_manager.admin.backup_messages import BRIEF_BYTES_MAX, Access
 from distribution_manager.core.etcd.records import QueueMetadata
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import LOG_START, Position
@@ -100,3 +100,10 @@ class Manifest(Versioned, frozen=True):
 
     def chunks(self) -> set[str]:
         return {chunk for copy in self.shards.values() for chunk in copy.chunks()}
+
+    def small_chunks(self) -> set[str]:
+        """Those that are known to have at most BRIEF_BYTES_MAX."""
+        copies = self.shards.values()
+        sized = [(one.size_bytes, one.chunks) for copy in copies for one in copy.snapshots]
+        sized += [(piece.size_bytes, [piece.chunk]) for copy in copies for piece in copy.log]
+        return {chunk for size_bytes, chunks in sized if size_bytes <= BRIEF_BYTES_MAX for chunk in chunks}

@@ -13,7 +13,14 @@ from typing import NamedTuple, TypeVar
 
 from msgspec.structs import asdict, replace
 
-from distribution_manager.admin.backup_messages import Access, Catalog, LoadAnswer, RestoredQueue, decode
+from distribution_manager.admin.backup_messages import (
+    BRIEF_BYTES_MAX,
+    Access,
+    Catalog,
+    LoadAnswer,
+    RestoredQueue,
+    decode,
+)
 from distribution_manager.core.etcd.records import QueueMetadata, decode_record, meta_key
 from distribution_manager.core.metadata.revocations import Credential
 from distribution_manager.core.queue_config.queue_attributes import redrive_policy
@@ -21,7 +28,7 @@ from distribution_manager.core.queue_config.task_attributes import COPY_TO, subs
 from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
 from distribution_manager.service.consent import targets_in
 from shadowq.admin import routes
-from shadowq.admin.backup import BackupRecord
+from shadowq.admin.backup import BackupRecord, CheckQuery
 from shadowq.admin.route import Request
 from shadowq.client.admin import TIMEOUT_S, AdminClient
 from shadowq.protocol.commands import Entry, Operation, Restore, Session, ShardKey, encode
@@ -36,7 +43,7 @@ from shadowq_tools.backup.manifest import Manifest
 from shadowq_tools.backup.new_records import placed_anywhere, placed_as, renamed
 from shadowq_tools.backup.repository import Repository
 from shadowq_tools.backup.restore_plan import Plan, ShardPlan, Wish, make_plan
-from shadowq_tools.backup.work import Work
+from shadowq_tools.backup.work import Work, always
 
 GO_ON = "rerun the command with the same backup, or discard the remaining queues with shadowq restore --abort"
 T = TypeVar("T")
@@ -121,10 +128,9 @@ class _Restorer:
                 "--queue, or other names with --suffix"
             )
         self._check_subscribers()
-        for queue in self._left:
-            self._post(routes.RESTORE_RESERVE({"check": "1"}, encode(self._record(queue, queue))))
+        self._reserve({"check": "1"})
         self._restore_access(check=1)
-        if damaged := damaged_chunks(self._repository, set(self._chunks), self._work):
+        if damaged := damaged_chunks(self._repository, manifest, set(self._chunks), self._work):
             raise DamagedError(min(damaged.values()))
 
     def run(self, *, dry_run: bool) -> Restored:
@@ -134,11 +140,22 @@ class _Restorer:
         if dry_run:
             return Restored(self._plan, dict.fromkeys(names), done_before, 0, self._skipped, self._owns_place)
         succession.repeat_revocations(self._admin, self._revoked, self._catalog)
-        for queue in self._left:
-            self._post(routes.RESTORE_RESERVE({}, encode(self._record(queue, queue))))
-        counts = self._work.each("restoring", len(self._chunks), self._left, self._restore_queue)
+        self._reserve({})
+        counts = self._work.each("restoring", len(self._chunks), self._left, self._restore_queue, self._is_small)
         queues, added = dict(zip(names, counts, strict=True)), self._restore_access(check=0)
         return Restored(self._plan, {**queues}, done_before, added, self._skipped, self._owns_place)
+
+    def _reserve(self, query: CheckQuery) -> None:
+        def reserve(queue: QueueMetadata) -> None:
+            self._work.advance(1)
+            self._post(routes.RESTORE_RESERVE(query, encode(self._record(queue, queue))))
+
+        self._work.each("preparing", len(self._left), self._left, reserve, always)
+
+    def _is_small(self, queue: QueueMetadata) -> bool:
+        plans = [self._plan.shards[shard] for shard in queue.shard_keys]
+        sizes = [plan.snapshot.size_bytes for plan in plans] + [one.size_bytes for plan in plans for one in plan.log]
+        return max(sizes) <= BRIEF_BYTES_MAX
 
     def _check_subscribers(self) -> None:
         """A queue or topic that appears before its subscribers would drop the copies that waited for them."""

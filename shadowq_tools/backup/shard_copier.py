@@ -1,6 +1,7 @@
 """Brings the copy of one shard up to date: by the log after it, or else by a new snapshot.
 
 Model: the shard's owner says how far the log is committed, and which nodes have that (a mark). Any of them will do.
+Most shards have little to copy. So all get a *brief* attempt first, many at once, in which long answers are cut off.
 Invariants: a former backup's copy is continued only if a node has its very last entry. So one copy never mixes two
 histories, although disks may have been set back since. Memory holds a few chunks, however deep the queue is.
 """
@@ -10,12 +11,14 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import nullcontext, suppress
 from functools import partial
+from io import BytesIO
 from typing import TypeVar
 
 from msgspec.structs import replace
 
-from distribution_manager.admin.backup_messages import LOG_BEGINS_LATER, Mark, decode
+from distribution_manager.admin.backup_messages import BRIEF_BYTES_MAX, LOG_BEGINS_LATER, SNAPSHOTS_MAX, Mark, decode
 from shadowq.admin import routes
 from shadowq.admin.backup import CopyQuery, MarkQuery
 from shadowq.client.admin import AdminClient, ClusterError
@@ -51,8 +54,6 @@ BACKOFF = Backoff(2, 4)
 WRITE_POLLS_MAX = 100
 WRITE_POLL_SECONDS = 0.05
 """A node sends an entry only once it has written it."""
-SNAPSHOTS_MAX = 2
-"""At a time. A node serves four, and repairs need some."""
 
 T = TypeVar("T")
 _snapshot_slots = threading.Semaphore(SNAPSHOTS_MAX)
@@ -94,16 +95,28 @@ class ShardCopier:
         self._survivors = survivors
         self._is_first = True
         self._attempt = 0
+        self._is_brief = False
+
+    def catch_up_briefly(self, mark: Mark) -> bool:
+        """Returns False if the shard needs ``catch_up``. Raises what that does."""
+        self._work.advance()
+        self.took_snapshot, self._attempt, self._is_brief = False, 0, True
+        with suppress(ClusterError, BrokenStreamError, _DeletedError):
+            self.copy, self._is_first = self._caught_up(mark), False
+            self._work.advance(1)
+            return True
+        self._admin.call(routes.HEALTH())
+        return False
 
     def catch_up(self) -> None:
         """Raises BackupError, and ClusterError if no manager answers. Other failures concern only this shard."""
-        self.took_snapshot = False
+        self.took_snapshot = self._is_brief = False
         for attempt in range(0 if self.failure else ATTEMPTS_MAX):
             self._work.advance()
             time.sleep(BACKOFF.after(attempt) if attempt else 0)
             self._attempt, self.failure = attempt, ""
             try:
-                self.copy, self._is_first = self._caught_up(), False
+                self.copy, self._is_first = self._caught_up(self._mark()), False
             except _DeletedError:
                 self.deleted = True
             except (ClusterError, BrokenStreamError) as error:
@@ -114,8 +127,7 @@ class ShardCopier:
             self._admin.call(routes.HEALTH())
         self._work.advance(1)
 
-    def _caught_up(self) -> ShardCopy:
-        mark = self._mark()
+    def _caught_up(self, mark: Mark) -> ShardCopy:
         if self._survivors and not mark.seq:
             if self.copy is not None and self.copy.last.seq:
                 raise ClusterError("no replica is left")
@@ -127,7 +139,7 @@ class ShardCopier:
         if copy is not None and not (self._is_first and _log_is_long(copy)):
             return copy
         node = mark.nodes[0]
-        with _snapshot_slots:
+        with nullcontext() if self._is_brief else _snapshot_slots:
             snapshot = self._download({"shard": self.shard, "node": node}, self._take_snapshot)
         mark = self._mark()
         mark = replace(mark, nodes=list(dict.fromkeys([node, *mark.nodes])))  # that one keeps its log for us
@@ -141,7 +153,10 @@ class ShardCopier:
         return copy
 
     def _download(self, query: CopyQuery, take: Callable[[Callable[[int], bytes]], T]) -> T:
-        return self._admin.download(routes.BACKUP_COPY.path, dict(query), take)
+        download = partial(self._admin.download, routes.BACKUP_COPY.path)
+        if self._is_brief:
+            return take(BytesIO(download({**query, "brief": "1"}, lambda read: read(BRIEF_BYTES_MAX))).read)
+        return download(dict(query), take)
 
     def _mark(self) -> Mark:
         """Each attempt begins with another node."""
@@ -155,7 +170,7 @@ class ShardCopier:
     # --- the log ---------------------------------------------------------------------------------------------------
 
     def _has_history(self, mark: Mark, last: Position) -> bool:
-        if last == LOG_START:
+        if last in (LOG_START, mark.last):
             return True
         entries = self._log_after(mark, last.seq - 1) if last.seq <= mark.seq else None
         return entries is not None and _position(entries[0]) == last

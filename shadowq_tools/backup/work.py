@@ -1,5 +1,7 @@
-"""Work on many shards or objects in a few threads, and how far it is.
+"""Work on many shards or objects in threads, and how far it is.
 
+Model: large items are worked on a few at a time, which bounds the memory. Small ones mostly wait for the network, so
+many are under way at once.
 Invariant: when ``each`` returns or raises, no thread works any more.
 """
 
@@ -15,8 +17,16 @@ from shadowq.protocol.limits import MIB
 T = TypeVar("T")
 R = TypeVar("R")
 
-THREADS = 4
+THREADS, SMALL_THREADS = 4, 32
 SHOW_SECONDS = 0.2
+
+
+def always(_: object) -> bool:
+    return True
+
+
+def never(_: object) -> bool:
+    return False
 
 
 class Work:
@@ -36,12 +46,14 @@ class Work:
             self._done += steps
             self._moved_bytes += moved_bytes
 
-    def each(self, text: str, steps: int, items: Iterable[T], do: Callable[[T], R]) -> list[R]:
+    def each(
+        self, text: str, steps: int, items: Iterable[T], do: Callable[[T], R], is_small: Callable[[T], bool] = never
+    ) -> list[R]:
         """The results in order. Raises the first error. ``steps``: how far all calls together will ``advance``."""
         self._done, self._moved_bytes, self._stopping = 0, 0, False
-        pool = ThreadPoolExecutor(THREADS)
+        large, small = ThreadPoolExecutor(THREADS), ThreadPoolExecutor(SMALL_THREADS)
         try:
-            futures = [pool.submit(do, item) for item in items]
+            futures = [(small if is_small(item) else large).submit(do, item) for item in items]
             running = set(futures)
             while running:
                 ended, running = wait(running, SHOW_SECONDS, FIRST_EXCEPTION)
@@ -51,4 +63,6 @@ class Work:
             return [future.result() for future in futures]
         finally:
             self._stopping = True
-            pool.shutdown(cancel_futures=True)
+            small.shutdown(wait=False, cancel_futures=True)
+            large.shutdown(cancel_futures=True)
+            small.shutdown()

@@ -6,6 +6,7 @@ import json
 import os
 import secrets
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -18,7 +19,7 @@ import pytest
 from botocore.exceptions import ClientError
 from msgspec.structs import replace
 
-from distribution_manager.admin.backup_messages import Mark, decode
+from distribution_manager.admin.backup_messages import BRIEF_BYTES_MAX, Mark, decode
 from shadowq.admin import routes
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.protocol.commands import Accept, Settle, decode_entry
@@ -205,6 +206,35 @@ def test_revocations_outlast_restores_unless_they_are_named(cluster: LocalCluste
     admin.remove_operator("ann")
 
 
+def test_small_queues_share_requests_and_unchanged_ones_need_no_others(queues, place, monkeypatch):
+    names, requests, send = [f"q{number}" for number in range(8)], [], AdminClient._open
+
+    def counted(admin, url, request):
+        requests.append((request.path.partition("?")[0], "brief" in request.query, request.query.get("shard")))
+        return send(admin, url, request)
+
+    def backup():
+        requests.clear()
+        assert not place.backup("create")["warnings"]
+        return Counter(path for path, _, _ in requests)
+
+    for name in names:
+        queues.create(name, name)
+    backup()
+    monkeypatch.setattr(AdminClient, "_open", counted)
+    until(lambda: backup().keys().isdisjoint([routes.BACKUP_MARK.path, routes.BACKUP_COPY.path]))
+    assert sum(path == routes.BACKUP_MARKS.path for path, _, _ in requests) == 2, "one for each round"
+    large = "x" * (BRIEF_BYTES_MAX + 1)
+    queues.send("q0", large)
+    queues.send("q1", "small")
+    backup()
+    unlimited = {shard for path, is_brief, shard in requests if path == routes.BACKUP_COPY.path and not is_brief}
+    assert len(unlimited) == 1
+    place.restore("--suffix=-2")
+    expected = [["q0", large], ["q1", "small"], *([name] for name in names[2:])]
+    assert [queues.bodies(f"{name}-2") for name in names] == expected
+
+
 def test_a_sealed_queue_can_be_copied(cluster: LocalCluster, queues: Queues) -> None:
     """Without etcd, a deletion seals the queue and gets no further."""
     queues.create("q", "x")
@@ -309,6 +339,7 @@ def test_a_dead_letter_that_moves_between_the_copies_of_its_two_queues_is_there_
             queues.receive("jobs")
             moved.append(until(lambda: held(cluster, "jobs") == 0))
 
+    monkeypatch.setattr(ShardCopier, "catch_up_briefly", lambda *_: False)  # so each asks for its mark in its turn
     monkeypatch.setattr(ShardCopier, "catch_up", in_turn)
     assert place.backup("create")["messages"] == {"jobs": 2, "dead": 0}[early], "the copies alone are wrong"
     place.restore("--suffix=-2")

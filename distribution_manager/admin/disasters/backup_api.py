@@ -6,32 +6,52 @@ With ``?survivors=1`` neither etcd nor a quorum is asked: a mark names the repli
 
 from __future__ import annotations
 
+import asyncio
+from collections import defaultdict
 from collections.abc import AsyncIterator
+from contextlib import nullcontext, suppress
 from http import HTTPStatus
 
 from aiohttp import web
 
-from distribution_manager.admin.backup_messages import LOG_BEGINS_LATER, Access, Catalog, Mark
+from distribution_manager.admin.backup_messages import (
+    BRIEF_BYTES_MAX,
+    LOG_BEGINS_LATER,
+    MARKS_MAX,
+    SNAPSHOTS_MAX,
+    Access,
+    Catalog,
+    Mark,
+)
 from distribution_manager.admin.disasters.recovery_survey import survey
-from distribution_manager.admin.handlers import Handlers
+from distribution_manager.admin.handlers import AdminContext, Handlers
+from distribution_manager.admin.replica_inspector import INSPECT_SECONDS_MAX
 from distribution_manager.admin.route_dispatch import Call, RefusalError, handles
 from distribution_manager.coordination.interface import CoordinationUnavailable
 from distribution_manager.core.etcd.records import SHARD_PATTERN, ReplicaId, queue_id_of
 from distribution_manager.core.manager_messages import Verdict
 from distribution_manager.core.metadata.etcd_cache import Directory
 from shadowq.admin import routes
-from shadowq.admin.backup import CatalogQuery, CopyQuery, MarkQuery
+from shadowq.admin.backup import CatalogQuery, CopyQuery, MarkQuery, MarksQuery
 from shadowq.net.copy_stream import pack_log
 from shadowq.protocol.commands import encode
+from shadowq.protocol.errors import ShadowQError
+from shadowq.protocol.node_messages import LOG_START
 from shadowq.protocol.recovery import origin
 from shadowq.runtime.slices import one_by_one
 
 NODE_SILENCE_SECONDS_MAX = 20.0
+MARKS_SECONDS_MAX = 2 * INSPECT_SECONDS_MAX
 _NO_ETCD = 503, "etcd does not answer ({}): see shadowq doctor, or add --survivors"
 _SAVED_PREFIXES = ("meta/", "keys/", "operators/", "restores/", "revoked/")
 
 
 class BackupApi(Handlers):
+    def __init__(self, context: AdminContext) -> None:
+        super().__init__(context)
+        self._brief_snapshots = defaultdict[str, asyncio.Semaphore](lambda: asyncio.Semaphore(SNAPSHOTS_MAX))
+        """By node. The command itself limits the other snapshots, since they may take hours."""
+
     @handles(routes.BACKUP_CATALOG, {CoordinationUnavailable: _NO_ETCD})
     async def _catalog(self, call: Call[CatalogQuery]) -> bytes:
         """Read the catalog from etcd itself: this manager's cache may lack a queue that has acknowledged messages."""
@@ -70,45 +90,62 @@ class BackupApi(Handlers):
 
     @handles(routes.BACKUP_MARK)
     async def _mark(self, call: Call[MarkQuery]) -> bytes:
-        shard = call.query["shard"]
-        return await (self._mark_of_survivors(shard) if "survivors" in call.query else self._mark_of_owner(shard))
+        return encode(await self._mark_of(call.query["shard"], call.query))
 
-    async def _mark_of_survivors(self, shard: str) -> bytes:
+    @handles(routes.BACKUP_MARKS)
+    async def _marks(self, call: Call[MarksQuery]) -> bytes:
+        """By shard. One that fails or takes long is left out: a request for it alone tells why."""
+        shards, marks = call.query["shards"].split(","), dict[str, Mark]()
+        if len(shards) > MARKS_MAX:
+            raise RefusalError(400, f"name at most {MARKS_MAX} shards")
+
+        async def add(shard: str) -> None:
+            with suppress(RefusalError, ShadowQError):
+                marks[shard] = await self._mark_of(shard, call.query)
+
+        with suppress(TimeoutError):
+            await asyncio.wait_for(asyncio.gather(*map(add, shards)), MARKS_SECONDS_MAX)
+        return encode(marks)
+
+    async def _mark_of(self, shard: str, query: CatalogQuery) -> Mark:
+        return await (self._mark_of_survivors(shard) if "survivors" in query else self._mark_of_owner(shard))
+
+    async def _mark_of_survivors(self, shard: str) -> Mark:
         answers = await self._inspector.inspect([shard])
         if not answers or self._core.env.links.nodes.keys() - answers.keys():
             raise RefusalError(503, "a surviving node does not answer")
         logs = [(item.applied_seq, [node], item.messages) for node, one in answers.items() for item in one.shards]
-        return encode(Mark(self._core.env.clock.unix_ms(), *max(logs, default=(0, [], 0))))
+        return Mark(self._core.env.clock.unix_ms(), *max(logs, default=(0, [], 0)))
 
-    async def _mark_of_owner(self, shard: str) -> bytes:
+    async def _mark_of_owner(self, shard: str) -> Mark:
         env = self._core.env
         if env.directory.is_deleted(shard):
-            return encode(Mark(env.clock.unix_ms(), deleted=True))
+            return Mark(env.clock.unix_ms(), deleted=True)
         if shard not in env.directory.shards:
             raise RefusalError(503, f"this manager has no readable record of queue {queue_id_of(shard)}")
         answer = await self._driver.submit(shard, None)
         verdict, summary = answer.verdict, answer.summary
         if verdict is Verdict.GONE:
             if env.directory.is_deleted(shard) or env.directory.metadata(shard) is None:
-                return encode(Mark(env.clock.unix_ms(), deleted=True))
+                return Mark(env.clock.unix_ms(), deleted=True)
             return await self._mark_of_sealed(shard)
         if summary is None:
             raise RefusalError(409, "no quorum of its replicas answers")
         record = self._shard_record(shard)
-        nodes = [
-            node
+        ends = {
+            node: item.last
             for node, answer in (await self._inspector.inspect([shard])).items()
             if ReplicaId(node=node, incarnation=answer.incarnation) in record.replicas
-            and any(item.applied_seq >= summary.seq and not item.quarantined for item in answer.shards)
-        ]
-        if not nodes:
+            for item in answer.shards
+            if item.applied_seq >= summary.seq and not item.quarantined
+        }
+        if not ends:
             raise RefusalError(503, "no reachable replica is up to date")
-        mark = Mark(
-            env.clock.unix_ms(), summary.seq, sorted(nodes, key=env.links.distance_ms), summary.held + summary.outbox
-        )
-        return encode(mark)
+        nodes = sorted(ends, key=env.links.distance_ms)
+        last = next((end for end in ends.values() if end.seq == summary.seq), LOG_START)
+        return Mark(env.clock.unix_ms(), summary.seq, nodes, summary.held + summary.outbox, last=last)
 
-    async def _mark_of_sealed(self, shard: str) -> bytes:
+    async def _mark_of_sealed(self, shard: str) -> Mark:
         """Its deletion may wait long for copies to be delivered. A replica that has applied the Seal has them all."""
         record = self._shard_record(shard)
         logs = [
@@ -120,7 +157,7 @@ class BackupApi(Handlers):
         ]
         if not logs:
             raise RefusalError(503, "it is being deleted, and no reachable replica is up to date")
-        return encode(Mark(self._core.env.clock.unix_ms(), *max(logs)))
+        return Mark(self._core.env.clock.unix_ms(), *max(logs))
 
     @handles(routes.BACKUP_COPY)
     async def _copy(self, call: Call[CopyQuery]) -> bytes | web.StreamResponse:
@@ -130,15 +167,25 @@ class BackupApi(Handlers):
         if record is None or not SHARD_PATTERN.fullmatch(shard):
             raise RefusalError(404, f"there is no shard {shard!r} on node {node!r}")
         path, response = f"/replica/{shard}/{'log' if after else 'snapshot'}", web.StreamResponse()
+        is_brief = "brief" in call.query
+        if is_brief and not self._core.env.links.linked(node):  # it has failed since the mark, which may be old
+            raise RefusalError(409, f"node {node} is unreachable")
         try:
-            async with self._peers.stream(record.address, path, {"after": after}, NODE_SILENCE_SECONDS_MAX) as answer:
+            async with (
+                self._brief_snapshots[node] if is_brief and not after else nullcontext(),
+                self._peers.stream(record.address, path, {"after": after}, NODE_SILENCE_SECONDS_MAX) as answer,
+            ):
                 if answer.status == HTTPStatus.NO_CONTENT:
                     return pack_log([])
                 if answer.status == HTTPStatus.GONE:
                     raise RefusalError(410, LOG_BEGINS_LATER)
                 if answer.status != HTTPStatus.OK:
                     raise RefusalError(409, f"node {node}: {(await answer.text()).strip()}")
+                if is_brief:
+                    return await answer.content.readexactly(BRIEF_BYTES_MAX)
                 await _pass_on(answer.content.iter_any(), call.request, response)
+        except asyncio.IncompleteReadError as whole:
+            return whole.partial
         except OSError as error:
             if not response.prepared:
                 raise RefusalError(503, f"node {node} does not answer: {error}") from error

@@ -9,6 +9,7 @@ queue. A reservation ends as a queue, or as a tombstone by which the nodes erase
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import Counter
 from http import HTTPStatus
 
@@ -51,6 +52,7 @@ from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX
 from shadowq.protocol.text_validation import is_queue_name, is_topic_name
 from shadowq.protocol.topics import TOPIC_NAME_CHARACTERS_MAX, TOPIC_PREFIX, is_topic
 
+RESERVING_SECONDS_MAX = 5.0
 _TAKEN = "there is a queue {} already: delete it, or restore under another name with --as or --suffix"
 _ERRORS: Errors = {ProtocolError: (400, "{}"), QueueUnavailableError: (503, "{}"), RejectedError: (409, "{}")}
 
@@ -61,6 +63,8 @@ class RestoreApi(Handlers):
         self._cipher = cipher
         self._placed: Counter[str] = Counter()
         """Reserved shards by node. Nodes do not report them yet, so all would go to the same ones."""
+        self._placed_s = 0.0
+        """When the last one was placed. Its reservation reaches the directory later."""
 
     # --- reservations ----------------------------------------------------------------------------------------------
 
@@ -73,13 +77,14 @@ class RestoreApi(Handlers):
         wanted = Reservation(queue_id=queue.queue_id, shards=queue.shards, replicas=self._place(queue))
         if call.query.get("check") == "1":
             return
+        self._placed.update({replica.node: queue.shards for replica in wanted.replicas})  # before others are placed
+        self._placed_s = time.monotonic()
         earlier, unchanged = await self._reservation(queue.name)
         if earlier is not None and earlier.queue_id == queue.queue_id:
             return
         unused = (queue_key(queue.name), meta_key(queue.queue_id), tombstone_key(queue.queue_id))
         compares = [unchanged, *(Compare(key, ABSENT) for key in unused)]
         await self._change(queue.name, compares, Put(unchanged.key, encode_record(wanted)), earlier)
-        self._placed.update({replica.node: queue.shards for replica in wanted.replicas})
 
     @handles(routes.RESTORE_ABORT, _ERRORS)
     async def _abort(self, call: Call[Named]) -> None:
@@ -133,7 +138,7 @@ class RestoreApi(Handlers):
     def _place(self, queue: QueueMetadata) -> tuple[ReplicaId, ...]:
         """Choose nodes that can take the queue now. A quorum will do: repair adds the others when they are back."""
         topology, wanted = self._core.topology, 1 + queue.shadow_factor
-        if not self._core.directory.reservations:
+        if not self._core.directory.reservations and time.monotonic() > self._placed_s + RESERVING_SECONDS_MAX:
             self._placed.clear()
         sites = [
             replace(site, shards=site.shards + self._placed[site.node])
