@@ -13,7 +13,7 @@ class MarkQuery(CatalogQuery):
     shard: str
 
 
-class MarksQuery(CatalogQuery):
+class MarksQuery(TypedDict):
     """``shards``: with commas between them."""
 
     shards: str

@@ -19,7 +19,7 @@ from distribution_manager.admin.backup_messages import MARKS_MAX, Access, Catalo
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.placement.queue_preferences import preferences_of
 from shadowq.admin import routes
-from shadowq.admin.backup import BackupRecord, MarksQuery
+from shadowq.admin.backup import BackupRecord
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.now import utc_text
 from shadowq.protocol import versions
@@ -192,14 +192,13 @@ class _Backup:
             for queue in filter(self._is_allowed, catalog.queues)
             for shard in queue.shard_keys
         }
-        pages = list(
-            batched((shard for shard, one in self._copiers.items() if not one.failure), MARKS_MAX, strict=False)
-        )
+        served = [] if self._survivors else [shard for shard, one in self._copiers.items() if not one.failure]
+        pages = list(batched(served, MARKS_MAX, strict=False))
         marks = {shard: mark for page in self._work.each(text, len(pages), pages, self._marks) for shard, mark in page}
 
         def is_left(copier: ShardCopier) -> bool:
             mark = marks.get(copier.shard)
-            return mark is None or mark.deleted or not copier.catch_up_briefly(mark)
+            return mark is None or not copier.catch_up_briefly(mark)
 
         copiers = self._copiers.values()
         left = list(compress(copiers, self._work.each(text, len(copiers), copiers, is_left, always)))
@@ -208,11 +207,9 @@ class _Backup:
     def _marks(self, shards: tuple[ShardKey, ...]) -> Iterable[tuple[ShardKey, Mark]]:
         """Those that are quickly found. The other shards ask for their own, and deal with failures."""
         self._work.advance(1)
-        query: MarksQuery = {"shards": ",".join(shards)}
-        if self._survivors:
-            query["survivors"] = "1"
+        request = routes.BACKUP_MARKS({"shards": ",".join(shards)})
         with suppress(ClusterError):
-            return decode(self._admin.call(routes.BACKUP_MARKS(query)), dict[ShardKey, Mark]).items()
+            return decode(self._admin.call(request), dict[ShardKey, Mark]).items()
         self._admin.call(routes.HEALTH())  # without a manager, the backup ends here
         return ()
 

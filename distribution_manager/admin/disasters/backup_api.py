@@ -9,10 +9,11 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import AsyncIterator
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from http import HTTPStatus
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from distribution_manager.admin.backup_messages import (
     BRIEF_BYTES_MAX,
@@ -25,7 +26,6 @@ from distribution_manager.admin.backup_messages import (
 )
 from distribution_manager.admin.disasters.recovery_survey import survey
 from distribution_manager.admin.handlers import AdminContext, Handlers
-from distribution_manager.admin.replica_inspector import INSPECT_SECONDS_MAX
 from distribution_manager.admin.route_dispatch import Call, RefusalError, handles
 from distribution_manager.coordination.interface import CoordinationUnavailable
 from distribution_manager.core.etcd.records import SHARD_PATTERN, ReplicaId, queue_id_of
@@ -34,14 +34,12 @@ from distribution_manager.core.metadata.etcd_cache import Directory
 from shadowq.admin import routes
 from shadowq.admin.backup import CatalogQuery, CopyQuery, MarkQuery, MarksQuery
 from shadowq.net.copy_stream import pack_log
-from shadowq.protocol.commands import encode
-from shadowq.protocol.errors import ShadowQError
-from shadowq.protocol.node_messages import LOG_START
+from shadowq.protocol.commands import Summary, encode
 from shadowq.protocol.recovery import origin
 from shadowq.runtime.slices import one_by_one
 
 NODE_SILENCE_SECONDS_MAX = 20.0
-MARKS_SECONDS_MAX = 2 * INSPECT_SECONDS_MAX
+OWNER_SECONDS_MAX = 3.0
 _NO_ETCD = 503, "etcd does not answer ({}): see shadowq doctor, or add --survivors"
 _SAVED_PREFIXES = ("meta/", "keys/", "operators/", "restores/", "revoked/")
 
@@ -90,25 +88,23 @@ class BackupApi(Handlers):
 
     @handles(routes.BACKUP_MARK)
     async def _mark(self, call: Call[MarkQuery]) -> bytes:
-        return encode(await self._mark_of(call.query["shard"], call.query))
+        shard = call.query["shard"]
+        return encode(await (self._mark_of_survivors if "survivors" in call.query else self._mark_of_owner)(shard))
 
     @handles(routes.BACKUP_MARKS)
     async def _marks(self, call: Call[MarksQuery]) -> bytes:
         """By shard. One that fails or takes long is left out: a request for it alone tells why."""
-        shards, marks = call.query["shards"].split(","), dict[str, Mark]()
+        shards, directory = set(call.query["shards"].split(",")), self._core.directory
         if len(shards) > MARKS_MAX:
             raise RefusalError(400, f"name at most {MARKS_MAX} shards")
-
-        async def add(shard: str) -> None:
-            with suppress(RefusalError, ShadowQError):
-                marks[shard] = await self._mark_of(shard, call.query)
-
-        with suppress(TimeoutError):
-            await asyncio.wait_for(asyncio.gather(*map(add, shards)), MARKS_SECONDS_MAX)
-        return encode(marks)
-
-    async def _mark_of(self, shard: str, query: CatalogQuery) -> Mark:
-        return await (self._mark_of_survivors(shard) if "survivors" in query else self._mark_of_owner(shard))
+        known = (shard for shard in shards if shard in directory.shards and not directory.is_deleted(shard))
+        if asked := {shard: self._driver.submit(shard, None) for shard in known}:
+            await asyncio.wait(asked.values(), timeout=OWNER_SECONDS_MAX)
+        answers = {shard: future.result() for shard, future in asked.items() if not future.cancel()}
+        summaries = {
+            shard: one.summary for shard, one in answers.items() if one.summary and one.verdict is Verdict.DONE
+        }
+        return encode(await self._marks_at(summaries))
 
     async def _mark_of_survivors(self, shard: str) -> Mark:
         answers = await self._inspector.inspect([shard])
@@ -131,19 +127,24 @@ class BackupApi(Handlers):
             return await self._mark_of_sealed(shard)
         if summary is None:
             raise RefusalError(409, "no quorum of its replicas answers")
-        record = self._shard_record(shard)
-        ends = {
-            node: item.last
-            for node, answer in (await self._inspector.inspect([shard])).items()
-            if ReplicaId(node=node, incarnation=answer.incarnation) in record.replicas
-            for item in answer.shards
-            if item.applied_seq >= summary.seq and not item.quarantined
-        }
-        if not ends:
+        if not (marks := await self._marks_at({shard: summary})):
             raise RefusalError(503, "no reachable replica is up to date")
-        nodes = sorted(ends, key=env.links.distance_ms)
-        last = next((end for end in ends.values() if end.seq == summary.seq), LOG_START)
-        return Mark(env.clock.unix_ms(), summary.seq, nodes, summary.held + summary.outbox, last=last)
+        return marks[shard]
+
+    async def _marks_at(self, summaries: dict[str, Summary]) -> dict[str, Mark]:
+        """Those of the shards that have a reachable replica which is up to date."""
+        env, marks = self._core.env, dict[str, Mark]()
+        answers = await self._inspector.inspect(list(summaries))
+        for node in sorted(answers, key=env.links.distance_ms):
+            replica = ReplicaId(node=node, incarnation=answers[node].incarnation)
+            for item in answers[node].shards:
+                shard, summary = item.shard, summaries[item.shard]
+                is_voter = replica in self._shard_record(shard).replicas
+                if is_voter and item.applied_seq >= summary.seq and not item.quarantined:
+                    mark = marks.get(shard) or Mark(env.clock.unix_ms(), summary.seq, [], summary.held + summary.outbox)
+                    last = item.last if item.last.seq == summary.seq else mark.last
+                    marks[shard] = replace(mark, nodes=[*mark.nodes, node], last=last)
+        return marks
 
     async def _mark_of_sealed(self, shard: str) -> Mark:
         """Its deletion may wait long for copies to be delivered. A replica that has applied the Seal has them all."""
