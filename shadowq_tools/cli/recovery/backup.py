@@ -116,7 +116,8 @@ def _add_restore(command: argparse.ArgumentParser) -> None:
     names = command.add_mutually_exclusive_group()
     names.add_argument("--as", dest="name", default="", metavar="NAME", help="the new name of a single queue")
     names.add_argument("--suffix", default="", metavar="TEXT", help="add this to each name, as in --suffix=-old")
-    command.add_argument("--anywhere", action="store_true", help="drop the queues' ShadowFactor and AllowedRegions")
+    text = "drop the queues' ShadowFactor, AllowedRegions and PreferredPrimaryRegion"
+    command.add_argument("--anywhere", action="store_true", help=text)
     command.add_argument(
         "--revive", action="append", default=[], metavar="NAME", help="also this revoked key or operator; as --queue"
     )
