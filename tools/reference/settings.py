@@ -27,7 +27,8 @@ A process reads each setting from the first of these sources that has it:
 2. An environment variable: `SHADOWQ_LOG_LEVEL=debug`. An empty variable counts as unset.
 3. The TOML configuration file named by `--config` or `SHADOWQ_CONFIG`: `log-level = "debug"`.
 
-Settings are read at startup. Per-queue configuration is in [Queue attributes](queue-attributes.md)."""
+Settings are read at startup. The processes of `shadowq up` ignore these variables.
+Per-queue configuration is in [Queue attributes](queue-attributes.md)."""
 HEAD = ("option, variable", "default", "description")
 
 

@@ -59,7 +59,7 @@ def add_commands(commands: Any) -> None:
 
     add_cluster_command(actions, "list", run_list, "show access keys, without their secrets")
 
-    text = "create a key with the rights of another, which expires after an overlap"
+    text = "create a new key with the same rights, and let the old one expire after an overlap"
     rotate = add_cluster_command(actions, "rotate", run_rotate, text)
     rotate.add_argument("id", metavar="ID", help="the old key's id")
     text = "for how long both keys work, such as 15m or 7d"
