@@ -18,7 +18,7 @@ import grpc
 from shadowq.client.attempts import Attempt
 from shadowq.client.idempotency import Headers, attempt_headers
 from shadowq.client.redirect import GRPC_REDIRECT
-from shadowq.client.retry_policy import GRPC_CALL, AttemptError, Cause, Retries
+from shadowq.client.retry_policy import GRPC_CALL, GRPC_CAUSES, AttemptError, Cause, Retries
 from shadowq.client.tracing import span
 from shadowq.protocol.batches import in_batches
 from shadowq.protocol.ids import is_message_id
@@ -266,7 +266,7 @@ class Client:
         with span("send", queue) as headers:
             await _together(map(submit_parts, [iter(chains)] * at_once))
             if errors:
-                error = max(errors, key=lambda one: one._in_doubt)
+                error = max(errors, key=lambda one: (one.code in GRPC_CAUSES, one._in_doubt))
                 error.ids = ids
                 if len(ids) > len(error.stored):
                     error.text += LATER_ARE_STORED

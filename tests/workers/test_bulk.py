@@ -8,7 +8,7 @@ from collections import Counter
 import pytest
 
 from distribution_manager.frontends.grpc import tasks_service
-from distribution_manager.service.errors import QueueUnavailableError
+from distribution_manager.service.errors import NoSuchQueueError, QueueUnavailableError
 from distribution_manager.service.queue_service import QueueService
 from shadowq import (
     BlockingClient,
@@ -223,3 +223,31 @@ async def test_a_name_may_be_another_task_s_id():
     double.using(name=first.id).submit(3)
     await app.drain()
     assert results([first, other, double.job(first.id)]) == [2, 4, 6]
+
+
+async def test_an_error_in_doubt_is_not_hidden_by_another_part_s(client, monkeypatch):
+    """Otherwise its tasks would seem not to be stored, and be submitted again."""
+    barrier = asyncio.Barrier(2)
+
+    async def fail(queue, tasks, places, *_):
+        error = ClientError("UNAVAILABLE" if places[0] else "NOT_FOUND", "")
+        error._in_doubt = True  # as after a failover
+        await barrier.wait()
+        await asyncio.sleep(0.01 * bool(places[0]))
+        raise error
+
+    monkeypatch.setattr(client, "_submit_part", fail)
+    with pytest.raises(ClientError, match=r"^UNAVAILABLE"):
+        await client.submit_many("q", map(NewTask, range(200)))
+
+
+async def test_an_error_in_doubt_is_not_hidden_by_another_batch_s(client, around_sends):
+    async def fail(bodies, send):
+        if "0" in bodies:
+            raise NoSuchQueueError("q")
+        await send()
+        raise RuntimeError("after it was stored")
+
+    around_sends(fail)
+    with pytest.raises(ClientError, match=r"^INTERNAL"):
+        await client.submit_many("q", map(NewTask, range(20)))

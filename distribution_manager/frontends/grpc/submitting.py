@@ -98,7 +98,7 @@ async def submit(caller: Caller, request: pb.SubmitRequest, metadata: Mapping[st
 
 
 def _failure(errors: list[CallError], ids: dict[int, str], *, with_gaps: bool) -> CallError:
-    failure = max(errors, key=lambda one: one.code is Code.UNAVAILABLE)  # Its batch may be stored.
+    failure = max(errors, key=lambda one: one.code in (Code.UNAVAILABLE, Code.INTERNAL))  # Its batch may be stored.
     listed = [ids.get(place, "") for place in range(max(ids, default=-1) + 1)]
     failure.stored = listed if with_gaps else list(takewhile(bool, listed))
     return failure
