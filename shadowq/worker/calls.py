@@ -20,6 +20,8 @@ from shadowq.worker.queue_declarations import Declaration
 
 BUNDLED_MAX = 1_000
 """So many concurrent calls of ``asubmit`` become one submission."""
+REFUSALS_OF_A_TASK = ("INVALID_ARGUMENT", "PERMISSION_DENIED")
+"""One task may cause these for its whole request."""
 
 
 @dataclass(frozen=True, eq=False, repr=False)
@@ -77,8 +79,11 @@ async def _submit_each(
         error.ids, error.text = {}, error.text.removesuffix(LATER_ARE_STORED)
     for stored in ids.items():
         yield stored
-    if failure and (failure._in_doubt or len(tasks) == 1):
+    if failure and (failure.code not in REFUSALS_OF_A_TASK or len(tasks) == 1):
         raise failure
+    if failure and failure._in_doubt:
+        text = "The task may be stored. Its request, which other tasks shared, was refused at a retry"
+        raise ClientError("UNAVAILABLE", f"{text}: {failure}")
     alone = {place: submit([task]) for place, task in enumerate(tasks) if place not in ids}
     for place, outcome in zip(alone, await asyncio.gather(*alone.values(), return_exceptions=True), strict=True):
         yield place, outcome[0] if isinstance(outcome, list) else cast("Exception", outcome)

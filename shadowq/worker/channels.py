@@ -90,6 +90,7 @@ def client_error(failure: Any) -> ClientError:
             error.retry_after_s = retry.retry_delay.ToMilliseconds() / 1000
         elif detail.Unpack(stored := pb.SubmitResponse()):
             error.ids = {place: one for place, one in enumerate(stored.ids) if one}
+    error._in_doubt &= not is_throttled(error)
     return error
 
 

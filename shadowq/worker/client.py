@@ -400,7 +400,7 @@ class Client:
             try:
                 answer = await _answer(managers, manager, attempt, call(manager), timeout_s)
             except ClientError as error:
-                error._in_doubt |= previous is not None
+                error._in_doubt |= previous is not None and previous._in_doubt
                 if (is_for_caller := goes_on and goes_on(error)) and is_throttled(error):
                     await asyncio.sleep(pause_before_retry(retries, error) or 0)
                 if is_for_caller or (pause_s := pause_before_retry(retries, error)) is None:

@@ -7,7 +7,8 @@ from collections import Counter
 
 import pytest
 
-from distribution_manager.frontends.grpc import tasks_service
+from distribution_manager.access.rate_limits import ThrottledError
+from distribution_manager.frontends.grpc import submitting, tasks_service
 from distribution_manager.service.errors import NoSuchQueueError, QueueUnavailableError
 from distribution_manager.service.queue_service import QueueService
 from shadowq import (
@@ -251,3 +252,26 @@ async def test_an_error_in_doubt_is_not_hidden_by_another_batch_s(client, around
     around_sends(fail)
     with pytest.raises(ClientError, match=r"^INTERNAL"):
         await client.submit_many("q", map(NewTask, range(20)))
+
+
+@pytest.mark.parametrize(
+    ("first_error", "codes"),
+    [
+        (ThrottledError("slow down", "", 0), ["", "INVALID_ARGUMENT", ""]),
+        (QueueUnavailableError("no quorum"), ["UNAVAILABLE"] * 3),
+    ],
+)
+async def test_a_retry_gives_no_gathered_submit_the_refusal_of_another(shadowq, monkeypatch, first_error, codes):
+    checked, errors = submitting._checked, [first_error]
+
+    async def fail_once(*arguments):
+        if errors:
+            raise errors.pop()
+        return await checked(*arguments)
+
+    await double.asubmit(0)
+    monkeypatch.setattr(submitting, "_checked", fail_once)
+    calls = [double.using(priority=priority).asubmit(1) for priority in (3, 9, 3)]
+    outcomes = await asyncio.gather(*calls, return_exceptions=True)
+    assert [getattr(one, "code", "") for one in outcomes] == codes
+    assert len(shadowq.messages("bulk")) == 1 + codes.count("")
