@@ -7,6 +7,7 @@ import math
 import re
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from itertools import dropwhile, filterfalse
@@ -21,8 +22,8 @@ from shadowq.client.redirect import GRPC_REDIRECT
 from shadowq.client.retry_policy import GRPC_CALL, GRPC_CAUSES, AttemptError, Cause, Retries
 from shadowq.client.tracing import span
 from shadowq.protocol.batches import in_batches
-from shadowq.protocol.ids import is_message_id
-from shadowq.protocol.limits import BATCH_MESSAGES_MAX, MIB
+from shadowq.protocol.limits import BATCH_MESSAGES_MAX, ID_CHARACTERS_MAX, MIB
+from shadowq.protocol.text_validation import is_name
 from shadowq.settings import variable
 from shadowq.text.quoting import excerpt
 from shadowq.v1 import MESSAGE_BYTES_MAX, NO_RESULT, SUBMIT_MAX, WATCHED_MAX
@@ -45,6 +46,8 @@ SUBMITTING_CALLS_MAX, SUBMITTING_BYTES_MAX = 16, 8 * MIB
 LATER_ARE_STORED = " Later tasks were stored: submit again only those whose places are not in the error's ids."
 WAIT_LINGER_S = 0.005
 """Waits that begin within this time share a stream. Those of other threads arrive one by one."""
+WAITS_BY_NAME_MAX = 200
+"""At a time, in one ``results``. Each may need a stream of its own, and a connection has only 1,000."""
 
 T = TypeVar("T")
 
@@ -340,7 +343,7 @@ class Client:
 
     async def _wait(self, wait: Wait) -> Status:
         """Concurrent waits share a watch, which has one group. But ids need none, and a bad name must fail alone."""
-        alike = None if wait.is_id else (wait.group, bool(is_message_id(wait.task)) or wait.task)
+        alike = None if wait.is_id else (wait.group, is_name(wait.task, ID_CHARACTERS_MAX) or wait.task)
         return await bundled((self.managers, wait.queue, alike), wait, self._ends, WATCHED_MAX, WAIT_LINGER_S)
 
     async def _ends(self, waits: list[Wait]) -> AsyncIterator[tuple[int, Status]]:
@@ -352,7 +355,13 @@ class Client:
                     yield place, await self._wait(wait._replace(is_id=False)) if is_namesake else status
 
     async def _wait_all(self, waits: list[Wait]) -> list[Status]:
-        return await _together(map(self._wait, waits))
+        slots = asyncio.Semaphore(WAITS_BY_NAME_MAX)
+
+        async def wait_in_turn(wait: Wait) -> Status:
+            async with nullcontext() if wait.is_id else slots:
+                return await self._wait(wait)
+
+        return await _together(map(wait_in_turn, waits))
 
     async def _begin_watch(self, request: pb.WatchRequest) -> tuple[Manager, Any, pb.TaskStatus]:
         async def begin(manager: Manager) -> tuple[Manager, Any, pb.TaskStatus]:

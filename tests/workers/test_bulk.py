@@ -275,3 +275,26 @@ async def test_a_retry_gives_no_gathered_submit_the_refusal_of_another(shadowq, 
     outcomes = await asyncio.gather(*calls, return_exceptions=True)
     assert [getattr(one, "code", "") for one in outcomes] == codes
     assert len(shadowq.messages("bulk")) == 1 + codes.count("")
+
+
+async def test_results_of_jobs_by_name_leave_streams_for_other_calls(requests, monkeypatch):
+    """A connection has 1,000 streams, and a call that gets none times out."""
+    monkeypatch.setattr("shadowq.worker.client.WAITS_BY_NAME_MAX", 3)
+    named = [double.using(group=f"g{n // 6}", name=f"n{n}") for n in range(12)]
+    submit_many(one.prepare(n) for n, one in enumerate(named))
+    jobs = [one.job(f"n{n}") for n, one in enumerate(named)]
+    requests.clear()
+    waiting = asyncio.create_task(asyncio.to_thread(results, jobs, 30))
+    await asyncio.wait([waiting], timeout=0.2)
+    streams = requests[pb.WatchRequest]
+    await app.drain()
+    assert await waiting == [2 * n for n in range(12)]
+    assert streams <= 3
+
+
+async def test_waits_for_names_of_one_group_share_a_stream(client, requests):
+    await client.submit_many("q", [NewTask(n, name=f"n{n}") for n in range(5)])
+    for n in range(5):
+        await client.cancel("q", f"n{n}")
+    statuses = await asyncio.gather(*(client.wait("q", f"n{n}") for n in range(5)))
+    assert ([one.task for one in statuses], requests[pb.WatchRequest]) == ([f"n{n}" for n in range(5)], 1)
