@@ -11,10 +11,11 @@ from msgspec.structs import replace
 
 from distribution_manager.access.principals import Principal
 from distribution_manager.core.etcd.records import QueueMetadata
+from distribution_manager.core.queue_config.keeper_queues import is_keeper
 from distribution_manager.core.queue_config.queue_attributes import redrive_policy
 from distribution_manager.core.queue_config.schedule_attributes import SCHEDULE_PREFIX
 from distribution_manager.core.queue_config.task_attributes import COPY_TO, is_task_attribute
-from distribution_manager.service.errors import drop_tracebacks
+from distribution_manager.service.errors import InvalidAttributeError, drop_tracebacks
 from distribution_manager.service.queue_lookup import QueueFinder
 from distribution_manager.service.task_attribute_validation import check_combination, invalid, targets_of
 from shadowq.protocol import versions
@@ -61,6 +62,7 @@ class TaskChecks:
     ) -> None:
         """``asker`` None: the process itself. Raises InvalidAttributeError."""
         if redrive := redrive_policy(changes.get("RedrivePolicy") or ""):
+            refuse_keeper("RedrivePolicy", redrive[0])
             await self._open(redrive[0], "SendMessage", asker)
         if changes:
             self.combination(queue_name, {name: value for name, value in {**before, **changes}.items() if value})
@@ -70,6 +72,7 @@ class TaskChecks:
             if name == COPY_TO or name.startswith(SCHEDULE_PREFIX):
                 await self._open(queue_name, "ReceiveMessage" if name == COPY_TO else "SendMessage", asker)
             for target in targets_of(name, value):
+                refuse_keeper(name, target)
                 if not await self._open(target, "SendMessage", asker):
                     raise invalid(name, value, f"There is no queue {target}.")
 
@@ -84,3 +87,9 @@ class TaskChecks:
         if asker is not None:
             self._queues.access.check(asker[0], action, name, queue, asker[1])
         return queue
+
+
+def refuse_keeper(parameter: str, target: str) -> None:
+    """No client could read what is sent there, and the queue is deleted after its source."""
+    if is_keeper(target):
+        raise InvalidAttributeError(parameter, f"Queue {target} is only for undeliverable messages. Name another one.")

@@ -55,7 +55,7 @@ from distribution_manager.service.queue_service import QueueService
 from distribution_manager.service.record_limits import check_growth
 from distribution_manager.service.retry_headers import NO_INVOCATION, Invocation
 from distribution_manager.service.tags import check_tags, is_own_tag
-from distribution_manager.service.task_checks import Asker
+from distribution_manager.service.task_checks import Asker, refuse_keeper
 from shadowq.protocol import versions
 from shadowq.protocol.errors import RejectedError
 from shadowq.protocol.text_validation import is_topic_name
@@ -269,6 +269,7 @@ class TopicService:
 
     async def _consent(self, topic: QueueMetadata, name: str, parameter: str, asker: Asker) -> Consent:
         """As in SNS, the queue need not exist yet. Raises AccessDeniedError, InvalidAttributeError."""
+        refuse_keeper(parameter, name)
         queue = await self._queues.find_queue(name)
         if queue is not None and self._queues.access.enforced:  # another manager may just have changed its policy
             queue = await self._queues.read_queue(name)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import AsyncIterator
 
 import pytest
@@ -13,6 +14,8 @@ from distribution_manager.core.etcd.records import Grant, QueueMetadata
 from distribution_manager.core.queue_config.keeper_queues import is_keeper, keeper_attributes, keeper_name, source_id
 from distribution_manager.service.errors import InvalidAttributeError, InvalidQueueNameError
 from distribution_manager.service.keepers import create_keeper, sweep_keepers
+from distribution_manager.service.retry_headers import NO_INVOCATION
+from distribution_manager.service.topic_service import TopicService
 from shadowq.protocol.commands import Content, Purge
 from shadowq.protocol.text_validation import is_queue_name
 from shadowq.protocol.versions import NEWEST
@@ -84,3 +87,22 @@ async def test_what_a_sweep_would_undo_is_refused(manager: MemoryManager) -> Non
     await queues.change_queue(keeper, INTERNAL, {"MessageRetentionPeriod": "60"})
     await queues.delete_queue(source, INTERNAL)
     assert (await queues.change_queue(keeper, INTERNAL, {"HistorySeconds": "0"})).attributes["HistorySeconds"] == "0"
+
+
+@pytest.mark.parametrize("exists", [True, False])
+async def test_a_keeper_subscribes_to_nothing_and_is_no_dead_letter_queue(manager: MemoryManager, exists: bool) -> None:
+    queues, topics, asker = manager.queues, TopicService(manager.queues), (INTERNAL, {})
+    topic = await topics.create("topic:t", {}, {}, asker, NO_INVOCATION)
+    keeper = keeper_name(topic)
+    if exists:
+        await create_keeper(queues, topic)
+    redrive = json.dumps({"deadLetterTargetArn": queues.access.queue_arn(keeper), "maxReceiveCount": 1})
+    for call in (
+        lambda: topics.subscribe(topic, keeper, "arn", {}, asker),
+        lambda: topics.subscribe(topic, "q", "arn", {"fallback": keeper}, asker),
+        lambda: queues.create_queue("q", {"CopyTo": json.dumps([keeper])}, {}),
+        lambda: queues.create_queue("q", {"RedrivePolicy": redrive}, {}),
+    ):
+        with pytest.raises(InvalidAttributeError, match="only for undeliverable messages"):
+            await call()
+    await topics.subscribe(topic, "shadowq-undelivered-mail", "arn", {}, asker)
