@@ -92,6 +92,8 @@ async def _submit_each(
 def _shared[R](calls: list[Call[R]]) -> tuple[list[NewTask], Declaration, Target, object]:
     first = calls[0]
     for call in calls:
+        if not isinstance(call, Call):
+            raise TypeError(f"submit_many takes calls from a function's prepare(...), not {type(call).__name__}")
         if (call._declared, call._target, call._transaction) != (first._declared, first._target, first._transaction):
             raise ValueError("calls that are submitted together must share their queue, client and transaction")
     return [call._task for call in calls], first._declared, first._target, first._transaction

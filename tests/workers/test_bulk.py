@@ -298,3 +298,8 @@ async def test_waits_for_names_of_one_group_share_a_stream(client, requests):
         await client.cancel("q", f"n{n}")
     statuses = await asyncio.gather(*(client.wait("q", f"n{n}") for n in range(5)))
     assert ([one.task for one in statuses], requests[pb.WatchRequest]) == ([f"n{n}" for n in range(5)], 1)
+
+
+def test_only_prepared_calls_are_submitted_together():
+    with pytest.raises(TypeError, match=r"prepare\(...\), not NewTask"):
+        submit_many([double.prepare(1), NewTask("x")])
