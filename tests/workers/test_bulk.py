@@ -7,8 +7,9 @@ from collections import Counter
 
 import pytest
 
-from distribution_manager.frontends.grpc import tasks_service
-from distribution_manager.service.errors import QueueUnavailableError
+from distribution_manager.access.rate_limits import ThrottledError
+from distribution_manager.frontends.grpc import submitting, tasks_service
+from distribution_manager.service.errors import NoSuchQueueError, QueueUnavailableError
 from distribution_manager.service.queue_service import QueueService
 from shadowq import (
     BlockingClient,
@@ -223,3 +224,82 @@ async def test_a_name_may_be_another_task_s_id():
     double.using(name=first.id).submit(3)
     await app.drain()
     assert results([first, other, double.job(first.id)]) == [2, 4, 6]
+
+
+async def test_an_error_in_doubt_is_not_hidden_by_another_part_s(client, monkeypatch):
+    """Otherwise its tasks would seem not to be stored, and be submitted again."""
+    barrier = asyncio.Barrier(2)
+
+    async def fail(queue, tasks, places, *_):
+        error = ClientError("UNAVAILABLE" if places[0] else "NOT_FOUND", "")
+        error._in_doubt = True  # as after a failover
+        await barrier.wait()
+        await asyncio.sleep(0.01 * bool(places[0]))
+        raise error
+
+    monkeypatch.setattr(client, "_submit_part", fail)
+    with pytest.raises(ClientError, match=r"^UNAVAILABLE"):
+        await client.submit_many("q", map(NewTask, range(200)))
+
+
+async def test_an_error_in_doubt_is_not_hidden_by_another_batch_s(client, around_sends):
+    async def fail(bodies, send):
+        if "0" in bodies:
+            raise NoSuchQueueError("q")
+        await send()
+        raise RuntimeError("after it was stored")
+
+    around_sends(fail)
+    with pytest.raises(ClientError, match=r"^INTERNAL"):
+        await client.submit_many("q", map(NewTask, range(20)))
+
+
+@pytest.mark.parametrize(
+    ("first_error", "codes"),
+    [
+        (ThrottledError("slow down", "", 0), ["", "INVALID_ARGUMENT", ""]),
+        (QueueUnavailableError("no quorum"), ["UNAVAILABLE"] * 3),
+    ],
+)
+async def test_a_retry_gives_no_gathered_submit_the_refusal_of_another(shadowq, monkeypatch, first_error, codes):
+    checked, errors = submitting._checked, [first_error]
+
+    async def fail_once(*arguments):
+        if errors:
+            raise errors.pop()
+        return await checked(*arguments)
+
+    await double.asubmit(0)
+    monkeypatch.setattr(submitting, "_checked", fail_once)
+    calls = [double.using(priority=priority).asubmit(1) for priority in (3, 9, 3)]
+    outcomes = await asyncio.gather(*calls, return_exceptions=True)
+    assert [getattr(one, "code", "") for one in outcomes] == codes
+    assert len(shadowq.messages("bulk")) == 1 + codes.count("")
+
+
+async def test_results_of_jobs_by_name_leave_streams_for_other_calls(requests, monkeypatch):
+    """A connection has 1,000 streams, and a call that gets none times out."""
+    monkeypatch.setattr("shadowq.worker.client.WAITS_BY_NAME_MAX", 3)
+    named = [double.using(group=f"g{n // 6}", name=f"n{n}") for n in range(12)]
+    submit_many(one.prepare(n) for n, one in enumerate(named))
+    jobs = [one.job(f"n{n}") for n, one in enumerate(named)]
+    requests.clear()
+    waiting = asyncio.create_task(asyncio.to_thread(results, jobs, 30))
+    await asyncio.wait([waiting], timeout=0.2)
+    streams = requests[pb.WatchRequest]
+    await app.drain()
+    assert await waiting == [2 * n for n in range(12)]
+    assert streams <= 3
+
+
+async def test_waits_for_names_of_one_group_share_a_stream(client, requests):
+    await client.submit_many("q", [NewTask(n, name=f"n{n}") for n in range(5)])
+    for n in range(5):
+        await client.cancel("q", f"n{n}")
+    statuses = await asyncio.gather(*(client.wait("q", f"n{n}") for n in range(5)))
+    assert ([one.task for one in statuses], requests[pb.WatchRequest]) == ([f"n{n}" for n in range(5)], 1)
+
+
+def test_only_prepared_calls_are_submitted_together():
+    with pytest.raises(TypeError, match=r"prepare\(...\), not NewTask"):
+        submit_many([double.prepare(1), NewTask("x")])
