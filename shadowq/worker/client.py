@@ -302,6 +302,9 @@ class Client:
                 previous = error
             # A standard queue knows a retried batch by its distance from the end, a FIFO queue each task by its key.
             places = list((filterfalse if queue.endswith(".fifo") else dropwhile)(ids.__contains__, places))
+            if previous is not None and not previous._in_doubt and not ids.keys().isdisjoint(places):
+                # The rest is certainly not stored, and its throttling may outlast the window for retries.
+                places, invocation = list(filterfalse(ids.__contains__, places)), attempt_headers(headers.items())
 
     async def _relay(self, data: bytes) -> bytes:
         return bytes((await self._call("Relay", pb.RelayRequest(data=data))).data)

@@ -145,6 +145,23 @@ async def test_an_error_says_which_tasks_are_stored(client, shadowq, around_send
     assert (len(caught.value.ids), len(caught.value.stored)) == (190, 30)
 
 
+async def test_stored_tasks_are_not_sent_again_behind_a_throttled_batch(client, shadowq, around_sends):
+    """A quota may hold that batch back for longer than retries are recognised."""
+    attempts = Counter()
+
+    async def throttle_one_batch(bodies, send):
+        attempts[bodies[0]] += 1
+        if "30" in bodies and attempts["30"] < 3:
+            raise ThrottledError("slow down", "", 0)
+        return await send()
+
+    around_sends(throttle_one_batch)
+    async with Client(shadowq.grpc) as patient:
+        ids = await patient.submit_many("q", map(NewTask, range(100)))
+    assert dict(enumerate(ids)) == {int(one["Body"]): one["MessageId"] for one in shadowq.messages("q")}
+    assert {first: count for first, count in attempts.items() if count > 1} == {"30": 3}
+
+
 async def test_a_refused_task_is_named_by_its_place_in_the_whole(client, shadowq):
     with pytest.raises(ClientError, match=r"^INVALID_ARGUMENT: tasks\[150\]") as caught:
         await client.submit_many("q", [NewTask(n, priority=9 if n == 150 else 3) for n in range(250)])
