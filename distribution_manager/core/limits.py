@@ -12,6 +12,7 @@ from shadowq.protocol.limits import (
     KIB,
     MIB,
     OPERATION_HOLD_MS,
+    REDRIVEN_PER_DELIVERY_MAX,
     SESSION_IDLE_MS,
     SILENCE_BOUND_MS,
     WAIT_MS_MAX,
@@ -270,6 +271,7 @@ SCHEDULE_CHECK_MS = 10_000
 """How often an owner looks at schedules at least: clocks may be set while it waits."""
 
 assert max(MESSAGES_PER_ACCEPT_MAX, BUNDLE_MESSAGES_MAX) <= 1 << INDEX_BITS, "each message of an operation needs an id"
+assert REDRIVEN_PER_DELIVERY_MAX <= MESSAGES_PER_ACCEPT_MAX
 assert ENTRY_BYTES_MAX < BYTES_UNDER_WAY_MAX < WINDOW_BYTES_MAX
 assert APPEND_BYTES_MAX < WINDOW_BYTES_MAX
 assert 250 < STALL_MS < SILENCE_BOUND_MS, "a quorum 250 ms away must not look like a lost one"

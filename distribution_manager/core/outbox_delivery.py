@@ -27,7 +27,6 @@ from distribution_manager.core.etcd.records import (
 )
 from distribution_manager.core.etcd.transactions import KeyValue, Outcome, Transaction
 from distribution_manager.core.events import CopiesUndeliverable, OutboxRead
-from distribution_manager.core.limits import MESSAGES_PER_ACCEPT_MAX
 from distribution_manager.core.manager_messages import Verdict
 from distribution_manager.core.queue_config.keeper_queues import keeper_name
 from distribution_manager.core.queue_config.queue_attributes import redrive_policy
@@ -39,6 +38,7 @@ from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard.outbox_lanes import Lane
 from shadowq.protocol import versions
 from shadowq.protocol.commands import Accept, Cause, OutboxMessage, Result, Settle, ShardKey, Summary
+from shadowq.protocol.limits import REDRIVEN_PER_DELIVERY_MAX
 from shadowq.protocol.task_options import STATUS_RETENTION
 from shadowq.protocol.topics import is_topic
 
@@ -221,9 +221,9 @@ def _first_run(messages: list[OutboxMessage], source: QueueMetadata) -> list[Out
     kind: bool | None = None
     for message in messages:
         if not message.copy or message.target == source.name:
-            gets_new_id = message.redriven and not message.copy  # It is made of its place, for which it has few bits.
+            gets_new_id = message.redriven and not message.copy
             kind = gets_new_id if kind is None else kind
-            if gets_new_id != kind or (gets_new_id and len(run) >= MESSAGES_PER_ACCEPT_MAX):
+            if gets_new_id != kind or (gets_new_id and len(run) >= REDRIVEN_PER_DELIVERY_MAX):
                 break
         run.append(message if message.redriven else msgspec.structs.replace(message, source=source.name))
     return run

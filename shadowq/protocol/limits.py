@@ -102,6 +102,8 @@ STANDARD_WINDOW_MESSAGES = 10_000
 """Visible messages of a standard queue that nodes keep in memory."""
 EXPIRE_PER_ENTRY_MAX = 1_000
 """How many messages one entry may expire or move to the outbox. The owner sends another Tick for the rest."""
+REDRIVEN_PER_DELIVERY_MAX = 100
+"""Each gets a new id from its place in the delivery, for which an id has few bits."""
 MOVED_PER_ENTRY_BYTES_MAX = 16 * MIB
 """Since version 3: after moving so much to the outbox, an entry leaves dead letters and redrives to the next."""
 

@@ -11,7 +11,6 @@ the caller quarantines the replica.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from itertools import islice
 
 from msgspec.structs import replace
 
@@ -541,11 +540,8 @@ class Machine:
     def read_lanes(self, after: Mapping[str, int], limit: int) -> tuple[int, Iterator[OutboxMessage]]:
         """See ``Outbox.fronts``. Returns a count and the first messages. If more wait, the count is higher."""
         held = dict.fromkeys(self.settings.held_targets, NO_END)
-        has_others, fronts = self._state.outbox.fronts({**after, **held})
-        found = list(islice(fronts, limit + 1))
-        return len(found) + has_others, (
-            copy_for(target, whole(one), self.unix_offset_ms) for target, one in found[:limit]
-        )
+        has_more, found = self._state.outbox.fronts({**after, **held}, limit)
+        return len(found) + has_more, (copy_for(target, whole(one), self.unix_offset_ms) for target, one in found)
 
     def outbox_targets(self) -> set[str]:
         return set(self._state.outbox.lanes)

@@ -18,7 +18,7 @@ stays in the row that it came from (stored_content.py), or it came with the log 
 from __future__ import annotations
 
 from collections import Counter, OrderedDict, deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from functools import lru_cache, partial
 from itertools import dropwhile, islice, takewhile
 from typing import Any
@@ -35,7 +35,7 @@ from shadowq.protocol.damage import lost_content
 from shadowq.protocol.errors import UnreadableError
 from shadowq.protocol.history import Event, Fate
 from shadowq.protocol.ids import message_id
-from shadowq.protocol.limits import MIB
+from shadowq.protocol.limits import MIB, REDRIVEN_PER_DELIVERY_MAX
 
 KEPT_BYTES_MAX = 512
 """A content of up to this size stays in memory: a reference would take nearly as much."""
@@ -211,10 +211,11 @@ class Outbox:
         """Their contents may be stored ones."""
         return [self.messages[one] for one in islice(dropwhile(number.__ge__, self.messages), max(limit, 0))]
 
-    def fronts(self, after: Mapping[str, int]) -> tuple[bool, Iterator[tuple[str, OutboxMessage]]]:
-        """Whether lanes are left out, and (target, message) for the others, behind their numbers in ``after``.
+    def fronts(self, after: Mapping[str, int], limit: int) -> tuple[bool, list[tuple[str, OutboxMessage]]]:
+        """Whether any are left out, and up to ``limit`` of (target, message), behind the lanes' numbers in ``after``.
 
-        Those that have waited longest are chosen. Among them, a long lane comes last, and delays no other.
+        The lanes that have waited longest are chosen. Among them, a long lane comes last, and delays no other.
+        Each gives no more redriven messages than one delivery takes.
         A bridge's lane is skipped, because the bridge fetches its messages itself.
         """
         due = {
@@ -223,8 +224,15 @@ class Outbox:
             if target != OUTSIDE and (known := after.get(target, 0)) < lane[-1]
         }
         chosen = sorted(sorted(due, key=due.__getitem__)[:LANES_PER_READ_MAX], key=lambda one: len(self.lanes[one]))
-        fronts = ((one, self.messages[at]) for one in chosen for at in dropwhile(due[one].__ge__, self.lanes[one]))
-        return len(chosen) < len(due), fronts
+        has_more, fronts = len(chosen) < len(due), list[tuple[str, OutboxMessage]]()
+        for target in chosen:
+            for place, number in enumerate(dropwhile(due[target].__ge__, self.lanes[target])):
+                one = self.messages[number]
+                if len(fronts) >= limit or (place >= REDRIVEN_PER_DELIVERY_MAX and one.redriven and not one.copy):
+                    has_more = True
+                    break
+                fronts.append((target, one))
+        return has_more, fronts
 
     def changed_rows(self, version: int) -> int:
         rows = self._unwritten

@@ -13,6 +13,7 @@ from shadow_nodes.core.machine.tasks.timers import OUTBOX_FULL_MESSAGES
 from shadowq.protocol.commands import (
     NO_END,
     Accept,
+    Act,
     Configure,
     Content,
     Export,
@@ -24,6 +25,7 @@ from shadowq.protocol.commands import (
     QueueRecord,
     Receive,
     Recipient,
+    Repair,
     Restore,
     Send,
     Settings,
@@ -35,6 +37,7 @@ from shadowq.protocol.commands import (
     shard_key,
 )
 from shadowq.protocol.ids import message_id
+from shadowq.protocol.limits import REDRIVEN_PER_DELIVERY_MAX
 from shadowq.protocol.tasks import Action, Subscriber, TaskOptions, TaskRules
 from shadowq.protocol.versions import NEWEST
 from tests.unit.shadow_nodes.core.machine.machine_driver import RowStore, Shard, bodies, make_all_contents_large
@@ -233,3 +236,18 @@ def test_a_read_has_a_bounded_number_of_lanes_and_none_starves() -> None:
         assert (len(dict(read)), count > len(read)) == (100, True)
         after.update(read)
     assert sorted(after) == sorted(names)
+
+
+def test_a_read_has_no_more_redriven_messages_of_a_lane_than_one_delivery_takes() -> None:
+    shard, most = shard_with(), REDRIVEN_PER_DELIVERY_MAX
+    for _ in range(3 * most):
+        shard.send("m")
+    held = [(one.key, one.delivery) for one in shard.machine.browse()]
+    shard.do_all(Repair(Act.MOVE, held[: 2 * most], "a"), Repair(Act.MOVE, held[2 * most :], "b"))
+    count, found = shard.machine.read_lanes({}, 10 * most)
+    first = list(found)
+    assert [one.target for one in first] == ["b"] * most + ["a"] * most
+    assert count > len(first), "the owner must learn that more wait"
+    count, found = shard.machine.read_lanes({"a": first[-1].number, "b": NO_END}, 10 * most)
+    assert [one.number - first[-1].number for one in found] == list(range(1, most + 1))
+    assert count == most
