@@ -148,7 +148,8 @@ class MessageBrowser:
             return replace(step, cursor=Cursor(ends=job.ends or await self._ends(queue, seqs)))
         until_s = time.monotonic() + STEP_SECONDS
         copies = job.verb == "copy" and not job.dry_run
-        messages_max = MESSAGES_PER_ACCEPT_MAX if copies else REPAIRED_PER_ENTRY_MAX
+        # What goes to another queue keeps the pace of its delivery. So no checkpoint has to write a long outbox.
+        messages_max = REPAIRED_PER_ENTRY_MAX if job.verb in {"delete", "release"} else MESSAGES_PER_ACCEPT_MAX
         messages_max = EXPIRE_PER_ENTRY_MAX if job.dry_run else messages_max
         if rate := 0 if job.dry_run else job.rate:
             messages_max = min(messages_max, max(1, rate // PACED_PAGES_PER_SECOND))
@@ -157,7 +158,7 @@ class MessageBrowser:
                 return replace(step, cursor=None)
             number, done_before = step.cursor.shard, step.done
             try:
-                if not (step.cursor.end_key or job.dry_run):  # among tasks, pages are exact and keys rise
+                if not (step.cursor.end_key or job.dry_run):  # after this, pages are exact and keys rise
                     await self._queues.execute(queue, queue.shard(number), Repair(Act.DELETE, []), INTERNAL)
                     seqs[number] = (await self._queues.summarize(queue, queue.shard(number))).seq
                 if cursor.ends:

@@ -34,6 +34,8 @@ CANCELLED_FLIGHTS = 6
 """A cancelled task keeps its FIFO group and its place in flight until its consumer stops (tasks/completion.py)."""
 ORDERED_REPAIRS = 6
 """An operator's act that passes over a FIFO message in flight leaves the rest of its group (Repair.job)."""
+SHORT_REPAIRS = 6
+"""An operator's act adopts only the messages that it must, and few in each entry (tasks/operator_repairs.py)."""
 PERMITTED_REDRIVES = 6
 """A move task returns dead letters only to the queues that its starter may send to (Redrive.permitted)."""
 KEPT_FAILURES = 6

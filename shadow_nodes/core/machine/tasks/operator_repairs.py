@@ -1,6 +1,7 @@
 """An operator deletes, releases or moves chosen messages.
 
-Model: only a task can be taken out of the middle of a queue. So all messages are adopted first, in steps.
+Model: only a task can be taken out of the middle of a queue. So all messages are adopted first, in steps. Since
+version 6, a standard queue's window may stay: its pages are exact, and each of its messages can be adopted alone.
 Invariant: an act names one delivery of a message. So it never takes a message from a consumer that got it later, and
 repeating it does nothing more. A manager that repeats a release has looked again, and names the next delivery. The job
 tells that from a new release. Once a job has passed over a FIFO message in flight, it takes no more of that group.
@@ -14,7 +15,7 @@ from shadow_nodes.core.machine import log_versions
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import completion, enqueue, lost_messages, priority_order
 from shadow_nodes.core.machine.tasks.task_index import Task
-from shadow_nodes.core.machine.tasks.timers import OUTBOX_FULL_MESSAGES
+from shadow_nodes.core.machine.tasks.timers import OUTBOX_FULL_MESSAGES, WORK_PER_ENTRY
 from shadowq.protocol import versions
 from shadowq.protocol.commands import Act, Items, Refusal, Refused, Repair
 from shadowq.protocol.history import BY_OPERATOR
@@ -28,8 +29,7 @@ def repair(state: State, command: Repair) -> Items | Refused:
         lost_messages.take_back(state, command)
         return Items([None] * len(command.handles))
     state.enter_task_mode()
-    enqueue.adopt_within_budget(state, all_of_it=True)
-    if state.plain_count:
+    if not _prepare(state):
         return Refused(Refusal.ADOPTING)
     if command.act is Act.MOVE and state.outbox.moving >= OUTBOX_FULL_MESSAGES:
         return Refused(Refusal.OUTBOX_FULL)
@@ -42,10 +42,23 @@ def repair(state: State, command: Repair) -> Items | Refused:
     return Items([None if key <= done else _repair_one(state, command, key, number) for key, number in command.handles])
 
 
+def _prepare(state: State) -> bool:
+    """Adopts some messages. Returns whether the act can go on. A delayed message might still move to the tail."""
+    if state.version < versions.SHORT_REPAIRS:
+        enqueue.adopt_within_budget(state, all_of_it=True)
+    elif state.settings.fifo or state.tail.count or state.order.delayed:
+        count = min(state.budget, WORK_PER_ENTRY)
+        state.budget -= count
+        enqueue.adopt_oldest(state, count)
+    else:
+        return True
+    return not state.plain_count
+
+
 def _repair_one(state: State, command: Repair, key: int, number: int) -> Refusal | None:
-    task = state.index.tasks.get(key)
-    if task is None:
+    if (message := state.table.messages.get(key) or state.index.tasks.get(key)) is None:
         return Refusal.UNKNOWN_MESSAGE
+    task = enqueue.as_task(state, message)
     if command.act is Act.RELEASE:
         if task.delivery.number != number:
             return Refusal.HANDLE_EXPIRED

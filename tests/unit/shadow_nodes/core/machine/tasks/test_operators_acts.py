@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from shadow_nodes.core.machine.backlog import memory_window
+from shadow_nodes.core.machine.tasks import operator_repairs
 from shadowq.protocol.browsing import Browse, Cursor, Filter
 from shadowq.protocol.commands import (
     DENIED,
@@ -22,6 +23,7 @@ from shadowq.protocol.commands import (
     Redrive,
     Redriven,
     Refusal,
+    Refused,
     Repair,
     Report,
     Submit,
@@ -133,3 +135,23 @@ def test_a_failed_task_is_dropped_only_on_request(version: int, asked: dict[str,
     assert outcomes == [Refusal.NO_DEAD_LETTER_QUEUE if stays else None]
     shard.now += LEASE_MS
     assert bodies(shard.do(Receive(1))) == ["a"] * stays
+
+
+def prepare(shard: Shard) -> int:
+    """Returns how many entries it took until an act could begin."""
+    return next(count for count in range(1, 100) if shard.do(Repair(Act.DELETE, [])) != Refused(Refusal.ADOPTING))
+
+
+@pytest.mark.parametrize("kind", ["window", "tail", "delayed", "fifo"])
+def test_an_act_adopts_few_messages_in_an_entry_and_reaches_all(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(operator_repairs, "WORK_PER_ENTRY", 10)
+    monkeypatch.setattr(memory_window, "STANDARD_WINDOW_MESSAGES", 20 if kind == "tail" else 40)
+    shard = upgraded(fifo=kind == "fifo")
+    shard.send(*map(str, range(40)), **{"fifo": {"group_id": "g"}, "delayed": {"delay_ms": 9_000}}.get(kind, {}))
+    shard.restart()
+    assert prepare(shard) == {"window": 1, "tail": 3, "delayed": 4, "fifo": 2}[kind]
+    held = [(one.key, one.delivery) for one in shard.machine.browse()]
+    assert shard.do(Repair(Act.DELETE, held[1::2])).outcomes == [None] * 20
+    assert shard.do(Repair(Act.DELETE, held[1:2])).outcomes == [Refusal.UNKNOWN_MESSAGE]
+    shard.restart()
+    assert [one.content.body for one in shard.machine.browse()] == list(map(str, range(0, 40, 2)))
