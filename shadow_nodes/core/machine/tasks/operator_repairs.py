@@ -12,12 +12,14 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from shadow_nodes.core.machine import log_versions
+from shadow_nodes.core.machine.backlog.stored_content import LARGE_BYTES
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import completion, enqueue, lost_messages, priority_order
 from shadow_nodes.core.machine.tasks.task_index import Task
 from shadow_nodes.core.machine.tasks.timers import OUTBOX_FULL_MESSAGES, WORK_PER_ENTRY
 from shadowq.protocol import versions
-from shadowq.protocol.commands import Act, Items, Refusal, Refused, Repair
+from shadowq.protocol.commands import Act, Content, Items, Refusal, Refused, Repair
+from shadowq.protocol.errors import DamagedError
 from shadowq.protocol.history import BY_OPERATOR
 from shadowq.protocol.tasks import Phase
 
@@ -34,7 +36,8 @@ def repair(state: State, command: Repair) -> Items | Refused:
     if command.act is Act.MOVE and state.outbox.moving >= OUTBOX_FULL_MESSAGES:
         return Refused(Refusal.OUTBOX_FULL)
     if command.act is not Act.RELEASE and state.version >= versions.ORDERED_REPAIRS:
-        return Items([_repair_one(state, command, *handle) for handle in command.handles])
+        contents = _small_contents(state, command) if command.act is Act.MOVE else {}
+        return Items([_repair_one(state, command, key, number, contents.get(key)) for key, number in command.handles])
     source = f"repair/{command.job}"
     done = state.accepted.last.get(source, -1)
     if command.job and command.handles:
@@ -55,7 +58,16 @@ def _prepare(state: State) -> bool:
     return not state.plain_count
 
 
-def _repair_one(state: State, command: Repair, key: int, number: int) -> Refusal | None:
+def _small_contents(state: State, command: Repair) -> dict[int, Content]:
+    """Reads them with a few queries, by key. After damage, each is read alone."""
+    small = {key: one for key, _ in command.handles if (one := state.find(key)) and 0 < one.size_bytes < LARGE_BYTES}
+    try:
+        return dict(zip(small, state.table.contents(list(small.values())), strict=True))
+    except DamagedError:
+        return {}
+
+
+def _repair_one(state: State, command: Repair, key: int, number: int, content: Content | None = None) -> Refusal | None:
     if (message := state.table.messages.get(key) or state.index.tasks.get(key)) is None:
         return Refusal.UNKNOWN_MESSAGE
     task = enqueue.as_task(state, message)
@@ -68,7 +80,8 @@ def _repair_one(state: State, command: Repair, key: int, number: int) -> Refusal
     elif command.act is Act.DELETE:
         completion.end(state, task, Phase.CANCELLED, BY_OPERATOR)
     else:
-        state.outbox.put(state.outbox_message(task, command.target, redriven=True), state.settings.fifo)
+        outgoing = state.outbox_message(replace(task, content=content), command.target, redriven=True)
+        state.outbox.put(outgoing, state.settings.fifo)
         completion.end(state, task, Phase.MOVED, BY_OPERATOR)
     return None
 

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from shadow_nodes.core.machine import Kind
 from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.machine.tasks import operator_repairs
 from shadowq.protocol.browsing import Browse, Cursor, Filter
@@ -155,3 +156,17 @@ def test_an_act_adopts_few_messages_in_an_entry_and_reaches_all(kind: str, monke
     assert shard.do(Repair(Act.DELETE, held[1:2])).outcomes == [Refusal.UNKNOWN_MESSAGE]
     shard.restart()
     assert [one.content.body for one in shard.machine.browse()] == list(map(str, range(0, 40, 2)))
+
+
+@pytest.mark.parametrize("fifo", [False, True])
+def test_a_move_reads_small_contents_together(fifo: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    shard = upgraded(fifo=fifo)
+    shard.send(*"abc", group_id="g" * fifo)
+    held = [(one.key, one.delivery) for one in shard.machine.browse()]
+    shard.restart()
+    kinds, read = [], shard.store.read
+    monkeypatch.setattr(shard.store, "read", lambda kind, key: kinds.append(kind) or read(kind, key))
+    assert shard.do(Repair(Act.MOVE, held, "other")).outcomes == [None] * 3
+    assert Kind.CONTENT not in kinds
+    shard.restart()
+    assert [one.content.body for one in shard.machine.read_lanes({}, 10)[1]] == [*"abc"]
