@@ -8,6 +8,8 @@ Invariant: in a FIFO queue, each group's tasks are older than its other messages
 
 from __future__ import annotations
 
+import sys
+
 from shadow_nodes.core.machine import log_versions
 from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.machine.backlog.message import FRESH, Message
@@ -86,9 +88,9 @@ def adopt_oldest(state: State, count: int) -> None:
         adopt(state, oldest)
 
 
-def adopt_within_budget(state: State, *, all_of_it: bool = False) -> None:
+def adopt_within_budget(state: State, *, all_of_it: bool = False, most: int = sys.maxsize) -> None:
     """By default, it leaves half of the entry's budget to the command that needs the tasks."""
-    count = min(state.budget if all_of_it else state.budget // 2, state.plain_count)
+    count = min(state.budget if all_of_it else state.budget // 2, state.plain_count, most)
     state.budget -= count
     adopt_oldest(state, count)
 

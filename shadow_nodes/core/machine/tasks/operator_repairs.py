@@ -31,8 +31,11 @@ def repair(state: State, command: Repair) -> Items | Refused:
         lost_messages.take_back(state, command)
         return Items([None] * len(command.handles))
     state.enter_task_mode()
-    if not _prepare(state):
-        return Refused(Refusal.ADOPTING)
+    is_short = state.version >= versions.SHORT_REPAIRS
+    if not is_short or state.settings.fifo or state.tail.count or state.order.delayed:  # a delay may end in the tail
+        enqueue.adopt_within_budget(state, all_of_it=True, most=WORK_PER_ENTRY if is_short else state.budget)
+        if state.plain_count:
+            return Refused(Refusal.ADOPTING)
     if command.act is Act.MOVE and state.outbox.moving >= OUTBOX_FULL_MESSAGES:
         return Refused(Refusal.OUTBOX_FULL)
     if command.act is not Act.RELEASE and state.version >= versions.ORDERED_REPAIRS:
@@ -43,19 +46,6 @@ def repair(state: State, command: Repair) -> Items | Refused:
     if command.job and command.handles:
         state.accepted.take(source, max(done, *(key for key, _ in command.handles)), state.now_ms)
     return Items([None if key <= done else _repair_one(state, command, key, number) for key, number in command.handles])
-
-
-def _prepare(state: State) -> bool:
-    """Adopts some messages. Returns whether the act can go on. A delayed message might still move to the tail."""
-    if state.version < versions.SHORT_REPAIRS:
-        enqueue.adopt_within_budget(state, all_of_it=True)
-    elif state.settings.fifo or state.tail.count or state.order.delayed:
-        count = min(state.budget, WORK_PER_ENTRY)
-        state.budget -= count
-        enqueue.adopt_oldest(state, count)
-    else:
-        return True
-    return not state.plain_count
 
 
 def _small_contents(state: State, command: Repair) -> dict[int, Content]:
