@@ -50,11 +50,12 @@ from shadowq.protocol.errors import RejectedError
 from shadowq.protocol.history import NO_IDENTITY, Fate, Identity, Search, Searched, has_text, needle_for_key
 from shadowq.protocol.ids import is_message_id, message_id, parts_of_id
 from shadowq.protocol.topics import is_topic
+from shadowq.runtime.slices import REST_SECONDS, in_slices
 from shadowq.telemetry.logs import time_text
 
 MESSAGES_DEFAULT, MESSAGES_MAX = 10, 100
-SEARCHES_MAX = 8
-"""So many shards are searched at once."""
+SEARCHES_MAX = 32
+"""So many shards are searched at once. They begin REST_SECONDS apart, since each opens several connections."""
 ENTRIES_PER_STORY_MAX = 2_000
 QUEUES_NAMED_MAX = 5
 RECORDS_TRIED_MAX = 5
@@ -141,7 +142,7 @@ class _Trace:
         waiting = deque((queue, shard, asked) for queue in kept for shard in queue.shard_keys)
         while waiting:
             turn = [waiting.popleft() for _ in range(min(SEARCHES_MAX, len(waiting)))]
-            answers = await asyncio.gather(*(self._search(*one) for one in turn))
+            answers = await asyncio.gather(*(self._search(*one, place) for place, one in enumerate(turn)))
             for (queue, shard, one), found in zip(turn, answers, strict=True):
                 self.horizons[queue.name] = max(found.horizon_ms, self.horizons.get(queue.name, 0))
                 if found.up_to_seq:
@@ -150,7 +151,8 @@ class _Trace:
                     yield queue, shard, seq
             await self.out.now_and_then(lambda: None)
 
-    async def _search(self, queue: QueueMetadata, shard: ShardKey, asked: Search) -> Searched:
+    async def _search(self, queue: QueueMetadata, shard: ShardKey, asked: Search, place: int) -> Searched:
+        await asyncio.sleep(place * REST_SECONDS)
         try:
             return await self._reader(shard).search(asked)
         except LogError as error:
@@ -212,7 +214,9 @@ class _Trace:
             async for logged in reader.each([seq] if life.keys or seq in own else ()):
                 last_ms = logged.entry.unix_ms
                 for arrival in life.read(logged):
-                    story.add_subscriptions(queue, arrival, await self._record_before(reader, queue, logged))
+                    then = await self._record_before(reader, queue, logged)
+                    async for _ in in_slices(story.add_subscriptions(queue, arrival, then), rest_s=0, step=1):
+                        pass
         life.end()
         return bool(life.keys) or last_ms >= reader.horizon_ms
 

@@ -69,8 +69,8 @@ class Story:
     refusers: set[str] = field(default_factory=set)
     _waits_in: list[str] = field(default_factory=list)
 
-    def add_subscriptions(self, topic: QueueMetadata, arrival: Arrival, then: QueueMetadata | None) -> None:
-        """``then`` is the topic's record at the time of the publish, if that is known."""
+    def add_subscriptions(self, topic: QueueMetadata, arrival: Arrival, then: QueueMetadata | None) -> Iterator[None]:
+        """Work in short steps. ``then`` is the topic's record at the time of the publish, if that is known."""
         command, recipients = arrival.command, arrival.carried.recipients if arrival.carried else ()
         if isinstance(command, commands.Publish):
             published: Published = command.messages[arrival.number % (1 << PLACE_BITS)]
@@ -82,7 +82,9 @@ class Story:
             for one in recipients
         )
         others = [one for one in subscriptions_of(then.attributes if then else {}) if one.queue not in took]
-        texts += (f"{one.queue} did not get it: {why_not(one, arrival.content, bodies=self.bodies)}" for one in others)
+        for one in others:
+            texts.append(f"{one.queue} did not get it: {why_not(one, arrival.content, bodies=self.bodies)}")
+            yield
         if then is None:
             self.gaps.append(f"the history lacks which other subscriptions {topic.name} had")
         elif not (recipients or others):
