@@ -55,6 +55,7 @@ from shadowq.protocol.versions import BOTH_WAYS
 TIMEOUT_S: Final = 20.0
 """Longer than the slowest request: a manager works on a promotion for up to 15 s."""
 HEALTH_TIMEOUT_S: Final = 5.0
+CALLS_AT_ONCE_MAX: Final = 16
 STREAM_SILENCE_S: Final = 30.0
 """A stream without data for this long is broken: managers send empty lines to keep it alive."""
 _HAS_EXPIRED: Final = 10

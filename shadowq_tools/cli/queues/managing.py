@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import argparse
-import itertools
 import secrets
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from itertools import groupby
+from math import ceil
 from typing import Any
 
 from shadowq.admin import routes
-from shadowq.admin.queues import DeleteQuery, NewQueue, QueueDetails, QueueSummary, Settings
-from shadowq.client.admin import AdminClient, ClusterError
+from shadowq.admin.queues import DeleteQuery, NewQueue, QueueDetails, QueuesQuery, QueueSummary, Settings
+from shadowq.client.admin import CALLS_AT_ONCE_MAX, AdminClient, ClusterError
 from shadowq.protocol.topics import TOPIC_PREFIX, is_topic
 from shadowq.text.tables import counted, first_names, table
 from shadowq_tools.cli.arguments import Run, positive_number, print_result
@@ -96,13 +98,15 @@ def once_each[V](pairs: list[tuple[str, V]]) -> dict[str, V]:
 
 
 def _all_rows(client: AdminClient, options: argparse.Namespace) -> Iterator[QueueSummary]:
-    count = 0
-    for number in itertools.count():
-        page = client.call(routes.QUEUES({"topics": options.kind == "topic", "search": options.search, "page": number}))
-        yield from page["queues"]
-        count += len(page["queues"])
-        if count >= page["matches"] or not page["queues"]:
-            return
+    """Pages that were read together count only while their totals agree. A new queue could shift a row out of both."""
+    query: QueuesQuery = {"topics": options.kind == "topic", "search": options.search}
+    pages = [client.call(routes.QUEUES(query | {"page": 0}))]
+    with ThreadPoolExecutor(CALLS_AT_ONCE_MAX) as pool:
+        while pages[-1]["queues"] and len(pages) < (end := ceil(pages[-1]["matches"] / len(pages[0]["queues"]))):
+            numbers = range(len(pages), end)[:CALLS_AT_ONCE_MAX]
+            some = pool.map(client.call, [routes.QUEUES(query | {"page": number}) for number in numbers])
+            pages += next(groupby(some, lambda page: page["matches"]))[1]
+    return (row for page in pages for row in page["queues"])
 
 
 def run_list(options: argparse.Namespace) -> int:
