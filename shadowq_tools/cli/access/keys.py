@@ -10,11 +10,13 @@ import secrets
 import string
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from itertools import batched
 from typing import Any
 
 from shadowq.admin import routes
 from shadowq.admin.access import OVERLAP_SECONDS_MAX, GrantRow, KeyChange, KeyRow, NewKey, Successor
-from shadowq.client.admin import ClusterError
+from shadowq.client.admin import CALLS_AT_ONCE_MAX, ClusterError
 from shadowq.protocol.errors import ConfigError
 from shadowq.text.terminal import FAILED, fail, notify
 from shadowq_tools.cli.arguments import duration_s, is_age, print_result, time_ms
@@ -242,18 +244,22 @@ def _line(key: KeyRow) -> str:
 
 
 def run_revoke(options: argparse.Namespace) -> int:
-    return remove_each(options, options.ids, admin_client(options).revoke_access_key, "revoked")
+    return remove_each(options, options.ids, admin_client(options).revoke_access_key, "revoked", CALLS_AT_ONCE_MAX)
 
 
-def remove_each(options: argparse.Namespace, names: list[str], remove: Callable[[str], object], verb: str) -> int:
+def remove_each(
+    options: argparse.Namespace, names: list[str], remove: Callable[[str], object], verb: str, at_once: int = 1
+) -> int:
     """Remove keys or operators, and list them after ``verb``. One that cannot be removed does not save the others."""
     exit_status, removed = 0, []
-    for name in names:
-        try:
-            remove(name)
-        except ClusterError as error:
-            exit_status = fail(str(error))
-        else:
-            removed.append(name)
+    for some in batched(dict.fromkeys(names), at_once, strict=False):
+        with ThreadPoolExecutor(at_once) as pool:
+            calls = {name: pool.submit(remove, name) for name in some}
+        for name, call in calls.items():
+            try:
+                call.result()
+                removed.append(name)
+            except ClusterError as error:
+                exit_status = fail(str(error))
     print_result(options, {verb: removed}, f"{verb}: {', '.join(removed) or 'none'}")
     return exit_status
