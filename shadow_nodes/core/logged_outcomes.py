@@ -112,10 +112,11 @@ class Outcomes:
         self.first_seq = self._writing[-1][0] + 1 if self._writing else self.first_seq
         self._writing = []
 
-    def chunks(self) -> list[bytes]:
-        """The chunks that are not in the store yet."""
-        chunks = [data for _, data in (*self._writing, *self._chunks)]
-        return [*chunks, self._open_chunk()] if self._open_entries else chunks
+    def chunks(self, after_seq: int, up_to_seq: int) -> list[bytes]:
+        """As ``Store.read_outcomes``, for the chunks that are not in the store yet."""
+        closed = [one for one in (*self._writing, *self._chunks) if one[0] > after_seq]
+        chunks = [data for _, data in closed] + ([self._open_chunk()] if self._open_entries else [])
+        return chunks[: sum(seq < up_to_seq for seq, _ in closed) + 1]
 
 
 def outcomes_between(chunks: Iterable[bytes], after_seq: int, up_to_seq: int) -> list[EntryOutcomes]:

@@ -130,7 +130,8 @@ class RetainedLog:
     def chunks(self, after_seq: int, up_to_seq: int) -> list[bytes]:
         """Return the chunks with the outcomes of these entries, and perhaps others. Raises DamagedError."""
         stored = self._store.read_outcomes(self._shard, after_seq, up_to_seq)
-        return stored if stored and up_to_seq < self.outcomes.first_seq else stored + self.outcomes.chunks()
+        is_all = stored and up_to_seq < self.outcomes.first_seq
+        return stored if is_all else stored + self.outcomes.chunks(after_seq, up_to_seq)
 
     def entry_ms(self, seq: int) -> int:
         return checked_entry(self._store.read_log(self._shard, seq - 1, seq, 1)[0].data).unix_ms

@@ -604,6 +604,7 @@ class LogStore(Store):
         if shard is None:
             return entries
         size_bytes = 0
+        self._log.read_ahead(shard.places.places_of(only or ()).values())
         for position, place in shard.places.entries(max(after_seq, shard.record.log_start.seq), up_to_seq):
             if only is not None and position.seq not in only:
                 continue

@@ -21,7 +21,7 @@ import shutil
 import struct
 import time
 from collections import deque
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from errno import EBADMSG, EIO, ENOENT, ENOSPC
 from itertools import takewhile
@@ -50,6 +50,7 @@ THRIFTY_BYTES = 1024 * MIB
 OPEN_FILES_MAX = 64
 """Segments that stay open, besides the newest. A deep queue has thousands."""
 BLOCK_BYTES = 4096
+READ_AHEAD_BYTES_MAX = MIB
 SMALL_COMMIT_BYTES_MAX = 64 * KIB
 SMALL_COMMITS_MIN = 32
 ZEROS_AHEAD_BYTES = 512 * KIB
@@ -379,6 +380,11 @@ class SegmentLog:
         end = _ENTRY_HEAD.size + data_bytes
         data = stored[_ENTRY_HEAD.size : end] if end <= len(stored) else self._read(data_place(place), data_bytes)
         return UNREAD if data is None else data if crc32(data, segment.seed) == crc else DAMAGED
+
+    def read_ahead(self, places: Collection[Place]) -> None:
+        """If these lie close together, one read brings all that is between them into the cache. Raises OSError."""
+        if places and 0 < (size_bytes := max(places) - min(places)) <= READ_AHEAD_BYTES_MAX:
+            self._read(min(places), size_bytes)
 
     def read_unchecked(self, place: Place, data_bytes: int) -> DamagedCopy | None:
         """Raises OSError."""

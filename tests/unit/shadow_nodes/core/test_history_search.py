@@ -50,3 +50,12 @@ def test_a_search_reads_only_entries_that_brought_messages(shard, monkeypatch): 
     monkeypatch.setattr(shard.store, "read_entries", noting)
     assert [seq for found, _ in finds(shard.replica, "a") for seq in found] == sends[::-1]
     assert sorted(seq for seq in asked if seq >= sends[0]) == sends
+
+
+def test_a_step_gets_only_the_unsaved_outcomes_that_it_needs(shard, monkeypatch):  # noqa: F811
+    monkeypatch.setattr(logged_outcomes, "OUTCOME_CHUNK_BYTES", 100)
+    shard.do(Upgrade(versions.HISTORY))
+    seqs = [shard.do(Send([Content("a")])) for _ in range(50)]
+    for seq in seqs:
+        (chunk,) = shard.replica.retained.chunks(seq - 1, seq)
+        assert len(logged_outcomes.outcomes_between([chunk], seq - 1, seq)) == 1

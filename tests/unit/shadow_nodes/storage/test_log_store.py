@@ -430,3 +430,14 @@ def test_folds_are_small_only_beside_a_quiet_shard(tmp_path, monkeypatch, others
         busy.checkpoint = Checkpoint(Position(1, 1, 0), changes)
         store.write([busy, ShardWrite(B, entries=[LogEntry(1, 1, bytes(others_bytes), 0)])])
         assert store.next_write_is_long == folds
+
+
+def test_chosen_entries_come_from_the_disk_with_one_read(tmp_path, monkeypatch):
+    reads, read = [], segments.OpenFile.read
+    with closing(LogStore(tmp_path)) as store:
+        for seq in range(1, 6):
+            store.write([ShardWrite(A, entries=entries(seq, seq))])
+        monkeypatch.setattr(segments.OpenFile, "read", lambda *given: reads.append(given[1:]) or read(*given))
+        assert store.read_entries(A, {1, 3, 5}, 1 << 20) == entries(1, 5)[::2]
+    (size_bytes, start), *later = reads
+    assert all(start <= offset <= start + size_bytes for _, offset in later)
