@@ -25,8 +25,8 @@ from distribution_manager.access.policy import ACTIONS, TOPIC_ACTIONS
 from distribution_manager.access.principals import Principal
 from distribution_manager.access.rate_limits import ClientConnection, ConnectionLimit, ThrottledError, TokenBucket
 from distribution_manager.access.secret_encryption import SecretCipher, SecretCipherError, secret_of
-from distribution_manager.access.signing_keys import SigningKeys
 from distribution_manager.core.etcd.records import AccessKeyRecord, Grant, UnreadableValueError
+from shadowq.protocol.signing_keys import SigningKeys
 from shadowq.text.quoting import excerpt
 from shadowq.text.text_files import TextFileError, read_json
 

@@ -27,9 +27,9 @@ from distribution_manager.access.oidc_issuers import Identity, Issuers
 from distribution_manager.access.principals import Principal
 from distribution_manager.access.rate_limits import ClientConnection
 from distribution_manager.access.roles import SESSION_S_MAX, Role, Roles, read_roles_file
-from distribution_manager.access.signing_keys import SigningKeys
 from distribution_manager.core.etcd.records import AccessKeyRecord
 from shadowq.net.cluster_secret import ClusterSecret
+from shadowq.protocol.signing_keys import SigningKeys
 from shadowq.text.quoting import excerpt
 
 SESSIONS_KEPT = 1_024

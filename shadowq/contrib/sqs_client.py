@@ -38,6 +38,7 @@ from shadowq.contrib.connections import Connections, HangUp, authority_of
 from shadowq.contrib.http_messages import Response
 from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
 from shadowq.protocol.limits import OPERATION_HOLD_MS
+from shadowq.protocol.signing_keys import SigningKeys
 
 DEFAULT_PORT: Final = 9324
 DEFAULT_REGION: Final = "us-east-1"
@@ -86,6 +87,10 @@ class Address:
                 "with a key, the prefix of a ShadowQ URL may have only letters, digits, _ and +, because a grant for "
                 "shop-* also covers shop-eu. Write shop_eu for queues of their own, or shop+eu to keep shop-eu-*"
             )
+
+    @functools.cached_property
+    def signing_keys(self) -> SigningKeys:
+        return SigningKeys(self.secret)
 
     def authority(self, index: int) -> str:
         return authority_of(*self.hosts[index])
@@ -225,8 +230,6 @@ def _signed_headers(address: Address, authority: str, action: str, body: bytes) 
     lines = "".join(f"{name}:{value}\n" for name, value in headers.items())
     request = f"POST\n/\n\n{lines}\n{names}\n{hashlib.sha256(body).hexdigest()}"
     text = f"AWS4-HMAC-SHA256\n{now}\n{scope}\n{hashlib.sha256(request.encode()).hexdigest()}"
-    digest = f"AWS4{address.secret}".encode()
-    for part in (*scope.split("/"), text):
-        digest = hmac.digest(digest, part.encode(), "sha256")
+    digest = hmac.digest(address.signing_keys.of(scope), text.encode(), "sha256")
     fields = f"Credential={address.key}/{scope}, SignedHeaders={names}, Signature={digest.hex()}"
     return headers | {"authorization": f"AWS4-HMAC-SHA256 {fields}"}

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import hmac
 import http.client
 import threading
 import time
+import weakref
+from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
 from shadowq.contrib.lease_renewal import LeaseRenewer
-from shadowq.contrib.sqs_client import Address
+from shadowq.contrib.sqs_client import Address, _signed_headers
 from shadowq_dev.settings import ANY_PORT, Settings
 from shadowq_dev.testing import ShadowQ
 from shadowq_tools.local_cluster.ports import free_ports
@@ -109,3 +112,15 @@ def test_a_message_that_comes_back_to_its_holder_does_not_run_twice(dev: ShadowQ
     leases.give_back(held)
     assert leases.flush()
     assert queues.count("q") == 1
+
+
+def test_a_signing_key_is_derived_once_and_goes_with_its_address(monkeypatch: pytest.MonkeyPatch) -> None:
+    address, digest, signed = Address.parse("shadowq://k:hush@a"), hmac.digest, []
+    monkeypatch.setattr(time, "gmtime", partial(time.gmtime, 0))
+    first = _signed_headers(address, "a", "SendMessage", b"{}")
+    monkeypatch.setattr(hmac, "digest", lambda *given: signed.append(given) or digest(*given))
+    assert _signed_headers(address, "a", "SendMessage", b"{}") == first
+    assert len(signed) == 1
+    keys = weakref.ref(address.signing_keys)
+    del address
+    assert keys() is None

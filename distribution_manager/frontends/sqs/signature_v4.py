@@ -18,11 +18,11 @@ from hashlib import sha256
 from typing import NamedTuple, NoReturn
 from urllib.parse import quote, unquote_to_bytes
 
-from distribution_manager.access.signing_keys import TERMINATOR, SigningKeys
 from distribution_manager.frontends.http.messages import Headers, HttpRequest
 from distribution_manager.frontends.http.request_parser import FIELDS_MAX
 from distribution_manager.frontends.sqs import errors
 from distribution_manager.frontends.sqs.errors import SqsError
+from shadowq.protocol.signing_keys import TERMINATOR, SigningKeys
 from shadowq.text.quoting import excerpt
 
 ALGORITHM = "AWS4-HMAC-SHA256"

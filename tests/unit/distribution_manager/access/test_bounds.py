@@ -17,9 +17,9 @@ from distribution_manager.access.bearer_tokens import TokenChecker, Unauthentica
 from distribution_manager.access.iam_wildcards import matcher
 from distribution_manager.access.key_cache import KeyRing
 from distribution_manager.access.principals import Principal
-from distribution_manager.access.signing_keys import SigningKeys
 from distribution_manager.core.etcd.records import AccessKeyRecord, Grant, QueueMetadata
 from shadowq.protocol.limits import MIB
+from shadowq.protocol.signing_keys import SigningKeys
 from shadowq.v1.token_key import token_key
 from tests.counting import lines_run
 

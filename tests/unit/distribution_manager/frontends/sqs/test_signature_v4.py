@@ -15,7 +15,6 @@ from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 from multidict import CIMultiDict
 
-from distribution_manager.access.signing_keys import SIGNING_KEYS_MAX, SigningKeys
 from distribution_manager.frontends.sqs.errors import SqsError
 from distribution_manager.frontends.sqs.signature_v4 import (
     Claim,
@@ -25,6 +24,7 @@ from distribution_manager.frontends.sqs.signature_v4 import (
     check_scope,
     read_claim,
 )
+from shadowq.protocol.signing_keys import SIGNING_KEYS_MAX, SigningKeys
 
 KEY_ID, SECRET = "AKIDEXAMPLE", "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY"
 THEN = datetime.datetime(2015, 8, 30, 12, 36, tzinfo=datetime.UTC)
