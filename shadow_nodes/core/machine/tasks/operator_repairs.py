@@ -1,6 +1,7 @@
 """An operator deletes, releases or moves chosen messages.
 
-Model: only a task can be taken out of the middle of a queue. So all messages are adopted first, in steps.
+Model: only a task can be taken out of the middle of a queue. So all messages are adopted first, in steps. Since
+version 6, a standard queue's window may stay: its pages are exact, and each of its messages can be adopted alone.
 Invariant: an act names one delivery of a message. So it never takes a message from a consumer that got it later, and
 repeating it does nothing more. A manager that repeats a release has looked again, and names the next delivery. The job
 tells that from a new release. Once a job has passed over a FIFO message in flight, it takes no more of that group.
@@ -11,12 +12,14 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from shadow_nodes.core.machine import log_versions
+from shadow_nodes.core.machine.backlog.stored_content import LARGE_BYTES
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import completion, enqueue, lost_messages, priority_order
 from shadow_nodes.core.machine.tasks.task_index import Task
-from shadow_nodes.core.machine.tasks.timers import OUTBOX_FULL_MESSAGES
+from shadow_nodes.core.machine.tasks.timers import OUTBOX_FULL_MESSAGES, WORK_PER_ENTRY
 from shadowq.protocol import versions
-from shadowq.protocol.commands import Act, Items, Refusal, Refused, Repair
+from shadowq.protocol.commands import Act, Content, Items, Refusal, Refused, Repair
+from shadowq.protocol.errors import DamagedError
 from shadowq.protocol.history import BY_OPERATOR
 from shadowq.protocol.tasks import Phase
 
@@ -28,13 +31,16 @@ def repair(state: State, command: Repair) -> Items | Refused:
         lost_messages.take_back(state, command)
         return Items([None] * len(command.handles))
     state.enter_task_mode()
-    enqueue.adopt_within_budget(state, all_of_it=True)
-    if state.plain_count:
-        return Refused(Refusal.ADOPTING)
+    is_short = state.version >= versions.SHORT_REPAIRS
+    if not is_short or state.settings.fifo or state.tail.count or state.order.delayed:  # a delay may end in the tail
+        enqueue.adopt_within_budget(state, all_of_it=True, most=WORK_PER_ENTRY if is_short else state.budget)
+        if state.plain_count:
+            return Refused(Refusal.ADOPTING)
     if command.act is Act.MOVE and state.outbox.moving >= OUTBOX_FULL_MESSAGES:
         return Refused(Refusal.OUTBOX_FULL)
     if command.act is not Act.RELEASE and state.version >= versions.ORDERED_REPAIRS:
-        return Items([_repair_one(state, command, *handle) for handle in command.handles])
+        contents = _small_contents(state, command) if command.act is Act.MOVE else {}
+        return Items([_repair_one(state, command, key, number, contents.get(key)) for key, number in command.handles])
     source = f"repair/{command.job}"
     done = state.accepted.last.get(source, -1)
     if command.job and command.handles:
@@ -42,10 +48,19 @@ def repair(state: State, command: Repair) -> Items | Refused:
     return Items([None if key <= done else _repair_one(state, command, key, number) for key, number in command.handles])
 
 
-def _repair_one(state: State, command: Repair, key: int, number: int) -> Refusal | None:
-    task = state.index.tasks.get(key)
-    if task is None:
+def _small_contents(state: State, command: Repair) -> dict[int, Content]:
+    """Reads them with a few queries, by key. After damage, each is read alone."""
+    small = {key: one for key, _ in command.handles if (one := state.find(key)) and 0 < one.size_bytes < LARGE_BYTES}
+    try:
+        return dict(zip(small, state.table.contents(list(small.values())), strict=True))
+    except DamagedError:
+        return {}
+
+
+def _repair_one(state: State, command: Repair, key: int, number: int, content: Content | None = None) -> Refusal | None:
+    if (message := state.table.messages.get(key) or state.index.tasks.get(key)) is None:
         return Refusal.UNKNOWN_MESSAGE
+    task = enqueue.as_task(state, message)
     if command.act is Act.RELEASE:
         if task.delivery.number != number:
             return Refusal.HANDLE_EXPIRED
@@ -55,7 +70,8 @@ def _repair_one(state: State, command: Repair, key: int, number: int) -> Refusal
     elif command.act is Act.DELETE:
         completion.end(state, task, Phase.CANCELLED, BY_OPERATOR)
     else:
-        state.outbox.put(state.outbox_message(task, command.target, redriven=True), state.settings.fifo)
+        outgoing = state.outbox_message(replace(task, content=content), command.target, redriven=True)
+        state.outbox.put(outgoing, state.settings.fifo)
         completion.end(state, task, Phase.MOVED, BY_OPERATOR)
     return None
 
