@@ -212,7 +212,7 @@ test-deployment: $(READY) chart-programs postgresql ## terraform/ on local test 
 	$(CHART_PATH) $(BIN)/pytest -m "terraform or (chart and long)" -rs tests/deployment $(ARGS)
 
 # Part of test-long. Skipped without root on Debian. It installs packages only inside its machines.
-test-production: $(READY) ## follow docs/production.md and docs/init.md on local test machines; 30 minutes
+test-production: $(READY) ## follow docs/production.md and docs/init.md on local test machines; 45 minutes
 	@$(INSTALL) mmdebstrap ip
 	$(BIN)/pytest -rs -n 2 --dist loadfile $(addprefix tests/deployment/,test_lifetime.py test_production.py test_maintenance.py) $(ARGS)
 
