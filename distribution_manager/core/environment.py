@@ -30,7 +30,7 @@ from distribution_manager.core.work import NodeRoute, OnOutcome, ReplyTo, Work
 from shadowq.now import Now
 from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey
-from shadowq.protocol.node_messages import Pulse, Relay, Token, ToNode
+from shadowq.protocol.node_messages import Pace, Pulse, Relay, Token, ToNode
 
 
 class AllOwners:
@@ -141,7 +141,7 @@ class Environment:
         if node in self.links.nodes:
             self.work.to_nodes[node].append(message)
 
-    def send_pulse(self, node: str, pulse: Pulse) -> None:
+    def send_pulse(self, node: str, pulse: Pulse | Pace) -> None:
         """Send it also over a link on trial, which carries nothing else."""
         self.work.to_nodes[node].append(pulse)
 

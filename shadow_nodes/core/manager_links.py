@@ -92,6 +92,9 @@ class ManagerLinks:
         known = self._links[link]
         return known.manager, known.process_id
 
+    def paced(self, link: LinkId, interval_ms: int) -> None:
+        self._links[link].pace_ms = interval_ms
+
     def write_delay_ms(self, link: LinkId, region: str) -> int:
         known = self._links.get(link)
         return 0 if known is None or known.region == region else known.pace_ms
@@ -121,7 +124,7 @@ class ManagerLinks:
 
     def pulsed(self, link: LinkId, pulse: Pulse, write_ms: int, now: Now) -> None:
         sender = self._links[link]
-        sender.pace_ms = pulse.pace_ms
+        sender.pace_ms = 0
         sender.bound_ms, sighting = pulse.bound_ms, self._sightings[sender.manager]
         if pulse.report is not None and sighting.process_id == sender.process_id:
             self._report(replace(sighting, report=pulse.report, link=link))

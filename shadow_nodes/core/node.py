@@ -80,6 +80,7 @@ from shadowq.protocol.node_messages import (
     ListSources,
     Log,
     NoRoom,
+    Pace,
     Peers,
     Ping,
     Pong,
@@ -210,7 +211,7 @@ class NodeCore:
         self._outbox_reads = {key: ask for key, ask in self._outbox_reads.items() if key[0] != link}
 
     def write_delay_ms(self, link: LinkId) -> int:
-        """Return for how long the write for a frame of this link may wait for others: see Pulse."""
+        """Return for how long the write for a frame of this link may wait for others: see Pace."""
         return self._links.write_delay_ms(link, self.config.region)
 
     def tick(self, now: Now) -> None:
@@ -339,6 +340,9 @@ class NodeCore:
 
     def _pulse(self, link: LinkId, message: Pulse, now: Now) -> None:
         self._links.pulsed(link, message, self._meter.expected_ms(now.monotonic_ms), now)
+
+    def _pace(self, link: LinkId, message: Pace, now: Now) -> None:
+        self._links.paced(link, message.interval_ms)
 
     def _relay(self, link: LinkId, message: Relay, now: Now) -> None:
         self._links.relay(link, message)
@@ -534,6 +538,7 @@ class NodeCore:
         Ping: _ping,
         Peers: _peers,
         Pulse: _pulse,
+        Pace: _pace,
         Relay: _relay,
         Fence: _fence,
         Claim: _claim,

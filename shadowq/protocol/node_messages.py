@@ -108,8 +108,12 @@ class Pulse(Value, frozen=True, tag=15):
     """Return both in the Echo."""
     report: LinkReport | None = None
     """Put it into your Sighting of me."""
-    pace_ms: int = 0
-    """My frames wait for up to this time. If you are in another region, so may your writes for me."""
+
+
+class Pace(Value, frozen=True, tag=20):
+    """My frames wait for up to this time. If you are in another region, so may your writes, until my next Pulse."""
+
+    interval_ms: int
 
 
 class Relay(Value, frozen=True, tag=63):
@@ -336,6 +340,7 @@ ToNode = (
     Hello
     | Ping
     | Pulse
+    | Pace
     | Fence
     | Claim
     | Append

@@ -26,6 +26,8 @@ NEWEST = 6
 
 # --- version 6 -------------------------------------------------------------------------------------------------------
 
+PACED_WRITES = 6
+"""Nodes know the message Pace."""
 PAUSED_RETENTION = 6
 """A pause does not count against retention periods (machine/pauses.py, OutboxMessage.paused_ms)."""
 KEPT_EXPIRED = 6

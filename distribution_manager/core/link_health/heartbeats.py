@@ -26,8 +26,9 @@ from distribution_manager.core.manager_messages import ManagerMessage, ManagerPi
 from distribution_manager.core.process_load import ProcessLoad
 from distribution_manager.core.quorum import quorum
 from distribution_manager.core.timers import Timers, on_beat
+from shadowq.protocol import versions
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, PULSE_INTERVAL_MS, SILENCE_BOUND_MS, STALLED_MS
-from shadowq.protocol.node_messages import Echo, Pulse
+from shadowq.protocol.node_messages import Echo, Pace, Pulse
 
 
 class Heartbeats:
@@ -39,7 +40,7 @@ class Heartbeats:
         load: ProcessLoad,
         timers: Timers,
         *,
-        to_node: Callable[[str, Pulse], None],
+        to_node: Callable[[str, Pulse | Pace], None],
         to_manager: Callable[[str, ManagerMessage], None],
         assessed: Callable[[], None],
         take_pace_ms: Callable[[], int],
@@ -50,7 +51,6 @@ class Heartbeats:
         self._to_manager = to_manager
         self._assessed = assessed
         self._take_pace_ms = take_pace_ms
-        self._pace_ms = 0
         self._monitor = LinkMonitor(links, load)
         self._quick = False
         self._skips_managers = False
@@ -111,10 +111,12 @@ class Heartbeats:
         excess_ms = self._note_delay(interval_ms, most_are_late=quorum(len(overdue)) <= len(late) < len(overdue))
         silent = {name: _overdue_ms(other, now_ms, stalled_ms) for name, other in links.managers.items()}
         self._monitor.assess(overdue, silent)
-        self._pace_ms = self._take_pace_ms()
+        pace_ms = self._take_pace_ms()
         for node, link in links.nodes.items():
             bound_ms = patience_ms + link.round_trip.least_ms - overdue[node] - excess_ms * (node in late)
             self._pulse_node(node, max(0, bound_ms))
+            if pace_ms and link.welcome.newest >= versions.PACED_WRITES:
+                self._to_node(node, Pace(pace_ms))
         self._skips_managers = self._quick and not self._skips_managers
         for manager, other in links.managers.items():
             if not self._skips_managers:
@@ -125,7 +127,7 @@ class Heartbeats:
     def _pulse_node(self, node: str, bound_ms: int, *, continues_proof: bool = False) -> None:
         links, now_ms = self._links, self._links.clock.now.monotonic_ms
         padding = links.node_probes[node].pulse(now_ms, pads=self._monitor.pads, continues_proof=continues_proof)
-        self._to_node(node, Pulse(bound_ms, now_ms, padding, self._monitor.report, self._pace_ms))
+        self._to_node(node, Pulse(bound_ms, now_ms, padding, self._monitor.report))
 
     def _pulse_manager(self, manager: str, *, continues_proof: bool = False) -> None:
         links, now_ms = self._links, self._links.clock.now.monotonic_ms

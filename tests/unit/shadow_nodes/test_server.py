@@ -26,6 +26,7 @@ from shadowq.protocol.node_messages import (
     LinkState,
     Load,
     NoRoom,
+    Pace,
     Ping,
     Pong,
     Pulse,
@@ -134,10 +135,10 @@ async def test_entries_of_a_busy_distant_manager_join_the_next_write_for_this_re
     await far.fence(shard_key(8, 0))
     server.driver._tick_timer.cancel()  # A tick would write, too.
     before = len(store.batches)
-    await far.send(Pulse(60_000, pace_ms=60_000), append(1, sends_entry(1), shard=shard_key(8, 0)), Ping(1))
+    await far.send(Pace(60_000), append(1, sends_entry(1), shard=shard_key(8, 0)), Ping(1))
     await far.take(Pong)
     assert (len(store.batches), far.has(Appended)) == (before, False)
-    await near.send(Pulse(60_000, pace_ms=60_000), append(1, sends_entry(1)))
+    await near.send(Pace(60_000), append(1, sends_entry(1)))
     await far.take(Appended)
     assert [len(batch) for batch in store.batches[before:]] == [2]
 
@@ -148,8 +149,10 @@ async def test_entries_of_a_busy_distant_manager_wait_no_longer_than_its_pace(st
     await far.fence()
     server.driver._tick_timer.cancel()
     for seq in (1, 2):
-        await far.send(Pulse(60_000, pace_ms=5), append(seq, sends_entry(seq)))
+        await far.send(Pace(5), append(seq, sends_entry(seq)))
         assert (await far.take(Appended)).seq == seq
+    await far.send(Pace(60_000), Pulse(60_000), append(3, sends_entry(3)))
+    assert (await far.take(Appended)).seq == 3, "a pulse ends the pace"
 
 
 async def test_one_frame_carries_the_answers_of_many_shards(start_node, connect) -> None:
