@@ -6,6 +6,7 @@ So does the absence of queues that a restored etcd has lost: an operator puts th
 from __future__ import annotations
 
 import shutil
+import socket
 import subprocess
 import sys
 import urllib.error
@@ -14,6 +15,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import boto3
 import pytest
@@ -50,6 +52,11 @@ def pair(cluster: LocalCluster) -> tuple[str, str]:
     command += ["--data", str(cluster.data_dir)]
     words = subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()
     return words[2], words[5]
+
+
+def is_listening(url: str) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex((urlsplit(url).hostname, urlsplit(url).port)) == 0
 
 
 def client(cluster: LocalCluster, region: str, pair: tuple[str, str]) -> Any:
@@ -94,7 +101,7 @@ def test_a_manager_that_has_not_read_etcd_yet(cluster: LocalCluster, pair: tuple
     cluster.kill("manager-far")
     cluster.freeze("etcd")  # etcd accepts connections but does not answer, like an etcd without its quorum
     cluster.launch("manager-far")
-    until(lambda: cluster.ask("manager-far", "/healthz"))
+    until(lambda: is_listening(cluster.endpoints["far"]))  # The port for links and /healthz opens before it.
     for call, arguments in ((far.list_queues, {}), (far.get_queue_url, {"QueueName": "before"})):
         code, name, message = refusal(call, **arguments)
         assert (code, name) == (503, "ServiceUnavailable")
