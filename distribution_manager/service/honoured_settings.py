@@ -12,7 +12,7 @@ from distribution_manager.access.key_cache import ACCOUNT
 from distribution_manager.access.policy_conditions import PolicyError
 from distribution_manager.core.etcd.records import QueueMetadata, meta_key
 from distribution_manager.core.queue_config.history_attributes import ARCHIVE, HISTORY
-from distribution_manager.core.queue_config.keeper_queues import inherited, keeper_name, source_id
+from distribution_manager.core.queue_config.keeper_queues import inherited, source_of
 from distribution_manager.core.queue_config.queue_attributes import (
     ALLOWED_REGIONS,
     SHADOW_FACTOR,
@@ -114,8 +114,7 @@ class HonouredSettings(QueueFinder):
 
     def _check_not_inherited(self, queue: QueueMetadata, changes: Mapping[str, str | None]) -> None:
         """A sweep would undo a change of what a keeper takes from its source."""
-        source = self._directory.queues.get(source_id(queue.name))
-        if source is None or keeper_name(source) != queue.name:
+        if (source := source_of(queue, self._directory.queues)) is None:
             return
         for name in filter(changes.__contains__, (*inherited(source), SHADOW_FACTOR)):
             raise InvalidAttributeError(name, f"This queue follows its source: set it on {source.name}.")

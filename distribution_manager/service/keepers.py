@@ -62,8 +62,8 @@ async def _look_after(queues: QueueService, name: str) -> None:
     directory, source_id = queues.driver.directory, keeper_queues.source_id(name)
     if (keeper := directory.queue(name)) is None:
         return
-    if (source := directory.queues.get(source_id)) is not None:
-        if name == keeper_name(source) and _following(keeper, source) != keeper:
+    if (source := keeper_queues.source_of(keeper, directory.queues)) is not None:
+        if _following(keeper, source) != keeper:
             await queues.edit_record(keeper, lambda record: _following(record, source))
     elif source_id in directory.tombstones:
         summaries = await queues.summarize_all(keeper)

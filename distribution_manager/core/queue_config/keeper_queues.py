@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Mapping
 
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.queue_config.history_attributes import HISTORY
@@ -35,6 +36,17 @@ def keeper_name(source: QueueMetadata) -> str:
 
 def source_id(keeper: str) -> str:
     return keeper.removesuffix(".fifo").rpartition("-")[2]
+
+
+def source_of(keeper: QueueMetadata, queues: Mapping[str, QueueMetadata]) -> QueueMetadata | None:
+    """Return the queue that this one follows, if it is a keeper. A source that was restored with it has another id."""
+    wanted = source_id(keeper.name)
+    if (source := queues.get(wanted)) is not None:
+        return source if keeper_name(source) == keeper.name else None
+    if not (keeper.restored_from and is_keeper(keeper.name)):
+        return None
+    origin = f"{keeper.restored_from.rpartition('/')[0]}/{wanted}"
+    return next((one for one in queues.values() if one.restored_from == origin), None)
 
 
 def inherited(source: QueueMetadata) -> dict[str, str]:

@@ -6,6 +6,7 @@ import json
 from collections.abc import AsyncIterator
 
 import pytest
+from msgspec.structs import replace
 
 from distribution_manager.access.access_control import AccessDeniedError
 from distribution_manager.access.policy import ACTIONS
@@ -74,6 +75,21 @@ async def test_a_keeper_follows_its_source_and_outlasts_it_until_it_is_empty(man
     await queues.execute(keeper, keeper.home, Purge(), INTERNAL)
     await sweep_keepers(queues)
     assert list(queues.queue_names()) == []
+
+
+async def test_a_restored_keeper_follows_the_source_that_was_restored_with_it(manager: MemoryManager) -> None:
+    queues, former_id = manager.queues, "ab" * 8
+    source, other = [await queues.create_queue(name, {}, {}) for name in ("q", "q-from-another-backup")]
+    await create_keeper(queues, former := replace(source, queue_id=former_id))
+    origins = (other, f"1/{former_id}"), (source, f"2/{former_id}"), (manager.find(keeper_name(former)), "2/cd")
+    for queue, origin in origins:
+        await queues.edit_record(queue, lambda record, origin=origin: replace(record, restored_from=origin))
+    await queues.change_queue(manager.find("q"), INTERNAL, {"HistorySeconds": "0"})
+    await sweep_keepers(queues)
+    keeper = manager.find(keeper_name(former))
+    assert keeper.attributes["HistorySeconds"] == "0"
+    with pytest.raises(InvalidAttributeError, match=r"set it on q\."):
+        await queues.change_queue(keeper, INTERNAL, {"HistorySeconds": "60"})
 
 
 async def test_what_a_sweep_would_undo_is_refused(manager: MemoryManager) -> None:
