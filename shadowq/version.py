@@ -4,6 +4,6 @@ The build reads it from this file (pyproject.toml). The metadata of an installed
 tree, old in an editable install, and slow to read at every start.
 """
 
-VERSION = "0.6.0.dev0"
+VERSION = "0.7.0.dev0"
 PROGRAM = f"shadowq {VERSION}"
 """What ``--version`` prints."""

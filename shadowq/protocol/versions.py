@@ -18,9 +18,9 @@ OLDEST_DATA = 1
 
 Handshakes name it as the sender's oldest version: a peer may refuse one that is above the version of its shards.
 """
-OLDEST_PEER = 5
+OLDEST_PEER = 6
 """The version of the last release: the oldest at which a cluster serves, and that a peer may speak."""
-NEWEST = 6
+NEWEST = 7
 
 # --- version 6 -------------------------------------------------------------------------------------------------------
 
@@ -81,7 +81,7 @@ class WrongReleaseError(ProtocolError):
     """The peer's release cannot work at the cluster's version. The text says what to start there."""
 
 
-BOTH_WAYS = "upgrade through 0.5.0 and finish there, or stop all old processes and then start the new release"
+BOTH_WAYS = "upgrade through 0.6.0 and finish there, or stop all old processes and then start the new release"
 """How a cluster gets here from a version below OLDEST_PEER."""
 
 
@@ -91,7 +91,7 @@ def check_peer(peer: str, newest: int, cluster_version: int) -> None:
     The remedy comes first in the text: the reason for which a link is closed has 123 bytes, and the rest is cut off.
     """
     if newest < OLDEST_PEER:
-        raise WrongReleaseError(f"release too old: {BOTH_WAYS} ({peer} runs one before 0.5.0)")
+        raise WrongReleaseError(f"release too old: {BOTH_WAYS} ({peer} runs one before 0.6.0)")
     if newest < NEWEST and cluster_version < OLDEST_PEER:
         raise WrongReleaseError(f"cluster too old: {BOTH_WAYS} ({peer} still works at version {cluster_version})")
     if newest < cluster_version:

@@ -11,20 +11,23 @@ import gzip
 import random
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
 
 from shadow_nodes.core.machine import Machine
-from shadowq.protocol.commands import Configure, Upgrade, decode_entry, encode
+from shadowq.protocol.commands import Configure, Tick, Upgrade, decode_entry, encode
 from tests.recorded_logs.further_histories import FurtherHistories, large_steps
 from tests.recorded_logs.loan_histories import LoanHistories
 from tests.recorded_logs.pause_histories import PauseHistories
+from tests.recorded_logs.rare_histories import SCRIPTS
 from tests.recorded_logs.retry_histories import RetryHistories
 from tests.recorded_logs.topic_histories import TopicHistories, TopicRowHistories
 from tests.recorded_logs.workflow_histories import WorkflowHistories
 from tests.releases import Release, load_releases, python_of, unpack
 from tests.unit.shadow_nodes.core.machine.histories import RETENTION_MS, Histories, dense_steps
+from tests.unit.shadow_nodes.core.machine.machine_driver import Shard
 from tests.unit.shadow_nodes.core.machine.row_histories import RowHistories
 from tests.unit.shadow_nodes.core.machine.task_histories import TaskHistories
 from tests.unit.shadow_nodes.core.machine.undo_histories import UndoHistories
@@ -90,6 +93,8 @@ def record(version: int, tree: Path) -> None:
     count += LOAN_HISTORIES * (version > 3) + (WORKFLOW_HISTORIES + TOPIC_HISTORIES + PAUSE_HISTORIES) * (version > 4)
     count += (ROW_HISTORIES + UNDO_HISTORIES) * (version > 5)
     logs += [make_log(version, seed) for seed in range(len(logs), count)]
+    if version > 5:
+        logs += [scripted_log(version, *script) for script in SCRIPTS[len(logs) - count :]]
     recorded = [RecordedLog(log, found) for log, found in zip(logs, compute(version, logs, tree), strict=True)]
     path_of(version).write_bytes(gzip.compress(msgspec.msgpack.encode(recorded), mtime=0))
 
@@ -126,6 +131,18 @@ def make_log(version: int, seed: int) -> list[bytes]:
         seen.learn(machine.apply(entry))
         entries.append(encode(entry))
     return entries
+
+
+def scripted_log(version: int, script: Callable[[Shard], None], fifo: bool) -> list[bytes]:
+    """The script's last entry is one with a digest, so that later work cannot hide what it has done."""
+    rehearsal, shard = Shard(fifo=fifo), Shard(fifo=fifo)
+    rehearsal.do(Upgrade(version))
+    script(rehearsal)
+    shard.do(Upgrade(version))
+    for _ in range(-len(rehearsal.log) % DIGEST_EVERY):
+        shard.do(Tick())
+    script(shard)
+    return list(shard.log.values())
 
 
 def _releases_of(version: int) -> list[Release]:

@@ -12,15 +12,12 @@ from tests.releases import REPOSITORY, unpack, with_commits
 from tests.surfaces import gone, probe, probe_release, recorded, shown
 from tools.reference.metrics import metrics_of
 
-REMOVED = re.compile(
-    r"option shadowq keys \w+ --(etcd.*|cluster|dns-server|key-encryption-file)"
-    r"|json .*(\.nodes\[\]\.pid|/admin/recovery \.finishes_upgrade)(: \w+)?"
-)
-"""What was removed since the last release. Each has an upgrade step in the changelog."""
+REMOVED: list[str] = []
+"""Patterns of the lines that were removed since the last release. Each has an upgrade step in the changelog."""
 
 
 def promised() -> set[str]:
-    return {line for line in recorded() if not REMOVED.fullmatch(line)}
+    return {line for line in recorded() if not any(re.fullmatch(pattern, line) for pattern in REMOVED)}
 
 
 @pytest.fixture(scope="module")
