@@ -251,7 +251,7 @@ bench-failover: $(BENCH_READY) ## worst latency when a region fails, against NAT
 		npm ci --silent --ignore-scripts --prefix .venv-bench/javascript; } || echo "JavaScript SDK: not installed"
 	$(BENCH_BIN)/python -m benchmarks.failover $(ARGS)
 
-bench-fleet: $(BENCH_READY) ## many queues and waiting consumers, against 0.5.0, NATS and RabbitMQ; needs root (ARGS=--help)
+bench-fleet: $(BENCH_READY) ## many queues and waiting consumers, against 0.6.0, NATS and RabbitMQ; needs root (ARGS=--help)
 	@$(INSTALL) ip
 	$(BENCH_BIN)/python -m benchmarks.fleet $(ARGS)
 

@@ -83,7 +83,7 @@ def product_of(commit: str, tree: Path) -> Path:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("cases", nargs="*", metavar="CASE", help="a name, or a pattern such as 'redrive*' or '*_cli'")
-    parser.add_argument("--against", metavar="COMMIT", help="also measure this commit: 0.5.0 or a later one")
+    parser.add_argument("--against", metavar="COMMIT", help="also measure this commit: 0.6.0 or a later one")
     parser.add_argument("--scale", type=positive, default=1, help="multiply all sizes by this")
     parser.add_argument("--list", action="store_true", help="only list the cases, with their usual sizes")
     parser.add_argument("--smoke", action="store_true", help="only check that a tiny case of each interface works")

@@ -30,7 +30,7 @@ from benchmarks.harness.command_line import exit_status, hardware, positive, pri
 from benchmarks.harness.network import Network
 from benchmarks.harness.spawning import Absent
 
-DEFAULT_SYSTEMS = ("shadowq", "0.5.0", "nats", "rabbitmq")
+DEFAULT_SYSTEMS = ("shadowq", "0.6.0", "nats", "rabbitmq")
 
 
 def parse() -> argparse.Namespace:

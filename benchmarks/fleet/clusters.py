@@ -237,7 +237,7 @@ class Rabbit(network_peers.Rabbit):
 
 SHADOWQS: dict[str, Callable[[Processes], Cluster]] = {
     "shadowq": ShadowQ,
-    "0.5.0": partial(release, version="0.5.0"),
+    "0.6.0": partial(release, version="0.6.0"),
 }
 PEERS: dict[str, Callable[[Processes], Cluster]] = {"nats": Nats, "rabbitmq": Rabbit}
 SYSTEMS = SHADOWQS | PEERS

@@ -11,7 +11,7 @@ from benchmarks.fleet.results import P99_S_MAX, Series
 INK = "#7d8590"
 LOOKS = {
     "shadowq": ("#2f81f7", "o", "-"),
-    "0.5.0": (INK, "v", "--"),
+    "0.6.0": (INK, "v", "--"),
     "nats": ("#2da44e", "s", "-"),
     "rabbitmq": ("#e16f24", "D", "-"),
 }

@@ -64,7 +64,7 @@ def count(tree: Path, folder: Path, windows: list[str], library: Path) -> dict[t
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--against", metavar="COMMIT", help="also count this commit: 0.5.0 or a later one")
+    parser.add_argument("--against", metavar="COMMIT", help="also count this commit: 0.6.0 or a later one")
     text = f"messages a second, and virtual seconds (default: {' '.join(WINDOWS)})"
     parser.add_argument("--windows", nargs="+", default=WINDOWS, metavar="RATE:SECONDS", help=text)
     parser.add_argument("--keep", type=Path, metavar="FOLDER", help="keep callgrind's profiles there")

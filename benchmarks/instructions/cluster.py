@@ -18,14 +18,9 @@ import uvloop
 from benchmarks.harness.network import REGIONS
 from benchmarks.instructions.virtual import Loop, Runner, World
 from distribution_manager import manager_process
-from distribution_manager.coordination.memory_etcd import MemoryCluster
+from distribution_manager.coordination.memory_etcd import MemoryCluster, MemoryCoordination
 from shadowq.runtime import cpu_meter
 from shadowq_tools.cli import main
-
-try:
-    from distribution_manager.coordination.memory_etcd import MemoryCoordination
-except ImportError:  # The last release has it in a module of its own.
-    from distribution_manager.coordination.memory_coordination import MemoryCoordination  # type: ignore[no-redef]
 
 CLIENT_PORTS = {region: 9000 + number for number, region in enumerate(REGIONS)}
 KEY, SECRET = "AKIABENCHMARK0000000", "s" * 40

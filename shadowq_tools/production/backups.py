@@ -54,8 +54,8 @@ def write_backups(folder: Path, cluster: Cluster, host: str, credentials: str) -
         write(target / "backups" / name, read_text(target / "etc" / name))
     write(target / "backups" / CREDENTIALS, credentials)
     etcd = ",".join(f"https://{other}:2379" for other in hosts)
-    region = "" if cluster.wheel.startswith("shadowq-0.5.") else cluster.place_region  # 0.5 has no --place-region
-    write(target / "backups/settings.env", variables(MANAGERS=cluster.link_addresses(), ETCD=etcd, PLACE_REGION=region))
+    settings = variables(MANAGERS=cluster.link_addresses(), ETCD=etcd, PLACE_REGION=cluster.place_region)
+    write(target / "backups/settings.env", settings)
     write(target / "backups/place", cluster.backups + "\n")
     write(target / "shadowq-backups", (TEMPLATES / "shadowq-backups").read_bytes())
 

@@ -46,8 +46,9 @@ PYTHON = Path(sys.base_prefix).resolve()
 """Debian's Python is too old, so machines also get the one that runs the tests, at the same path."""
 IS_PYTHON_PORTABLE = PYTHON.parts[1] not in {"usr", "root", "home"}
 NOT_PORTABLE = "machines need this Python in a directory of its own outside /usr and home directories"
-VERSIONS = ("0.4.0", "0.5.0")
+VERSIONS = ("0.4.0", "0.5.0", "0.6.0")
 """The releases of ShadowQ that pip can install, besides this code."""
+ON_DEBIANS_PYTHON = ("0.4.0", "0.5.0")
 
 
 def fill(cache: Path) -> None:
@@ -128,14 +129,14 @@ def _python_needs() -> list[tuple[str, str]]:
 
 
 def _make_wheels(roots: list[Path], needs: list[tuple[str, str]], folder: Path) -> None:
-    """Former releases also run on Debian's Python. For them, pip runs with each root's /usr and this network."""
+    """Some former releases run on Debian's Python. For them, pip runs with each root's /usr and this network."""
     wheel = ["-E", "-m", "pip", "wheel", "--quiet", f"--wheel-dir={folder}", "-r", "requirements", "-c", "constraints"]
     with tempfile.TemporaryDirectory() as work:
         shutil.copytree(os.path.dirname(pip.__file__), Path(work, "pip"))
-        for age, (requirements, constraints) in enumerate(needs):
+        for version, (requirements, constraints) in zip(("", *VERSIONS), needs, strict=True):
             Path(work, "requirements").write_text(requirements)
             Path(work, "constraints").write_text(constraints)
             subprocess.run([sys.executable, *wheel], cwd=work, check=True)
-            for root in roots if age else ():
+            for root in roots if version in ON_DEBIANS_PYTHON else ():
                 enter = ["unshare", "--mount", "sh", "-c", 'mount --bind -r "$0/usr" /usr && exec "$@"', str(root)]
                 subprocess.run([*enter, "/usr/bin/python3", *wheel], cwd=work, check=True)

@@ -550,7 +550,7 @@ def test_the_example_has_one_name_and_roles_that_suffice_with_every_switch(deplo
     assert "or add public-endpoint-tls to decline" in deployment.refused(*options_for(VERSION))
     deployment.override("shadowq", managers=1)
     deployment.give_name()
-    assert "need release 0.5 or newer" in deployment.refused(*options_for("0.4.0"))
+    assert "need release 0.6 or newer" in deployment.refused(*options_for("0.5.0"))
     assert "ShadowQ is not on PyPI" in deployment.refused("-no-color", "-var=package=shadowq")
     as_in_0_2 = deployment.run("terraform", "plan", "-no-color", "-var=package=shadowq==0.2.0")
     assert "ShadowQ is not on PyPI" in " ".join(as_in_0_2.split())

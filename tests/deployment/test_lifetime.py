@@ -1,4 +1,4 @@
-"""The life of a cluster that release 0.4 has made: it is upgraded twice, grows, gets a new Debian, and is restored.
+"""The life of a cluster that release 0.4 has made: three upgrades, growth, a new Debian, and a restore.
 
 Until the loss, clients use it through proxies: no call may fail, and every message is accounted for. The tests share
 the cluster, in order. From the first test until the loss, its certificates are five years old.
@@ -84,28 +84,32 @@ def _backups(desk: Desk) -> int:
 
 
 def test_a_newer_init_takes_the_cluster_through_the_last_release(desk: Desk) -> None:
+    """The init of 0.6.0 brings it to 0.5.0 first."""
     install = PAGE["Upgrade"][0].splitlines()[0]
-    first = five_years_ago(f"{install}\nshadowq init .; ./deploy.sh")
-    assert "a --package of 0.5.0 or newer" in desk.run(first, status=1).stderr
     desk.machine.run("rm -r ~/old")
+    desk.old_guide("0.6.0")
+    desk.machine.run("mv ~/old ~/last")
     desk.old_guide("0.5.0")
-    assert "decline them with --no-backups" in desk.run("shadowq init . --package ~/old", status=1).stderr
     ports = _open_ports(desk)
+    first = five_years_ago(f"{install.replace('~/clone', '~/last')}\nshadowq init .; ./deploy.sh")
+    assert "a --package of 0.5.0 or newer" in desk.run(first, status=1).stderr
     desk.run("shadowq init . --package ~/old --no-backups; ./deploy.sh; shadowq upgrade --finish")
-    assert {release[:5] for release in desk.releases()} == {"0.5.0"}
+    assert "a --package of 0.6.0 or newer" in desk.run(f"{install}\nshadowq init .; ./deploy.sh", status=1).stderr
+    desk.run("shadowq init . --package ~/last; ./deploy.sh; shadowq upgrade --finish")
+    assert {release[:5] for release in desk.releases()} == {"0.6.0"}
     assert _open_ports(desk) == ports
 
 
 def test_the_upgrade_opens_no_port_and_can_be_undone_until_it_is_finished(desk: Desk) -> None:
     upgrade, finish = PAGE["Upgrade"]
     ports = _open_ports(desk)
-    desk.run(f"{upgrade}shadowq init . --package shadowq-0.5*.whl; ./deploy.sh")
-    assert {release[:5] for release in desk.releases()} == {"0.5.0"}
+    desk.run(f"{upgrade}shadowq init . --package shadowq-0.6*.whl; ./deploy.sh")
+    assert {release[:5] for release in desk.releases()} == {"0.6.0"}
     desk.run(upgrade + finish)
     assert desk.releases() == [VERSION] * 6
     assert _open_ports(desk) == ports
-    said = desk.run("shadowq init . --package shadowq-0.5*.whl; ./deploy.sh", status=1).stderr
-    assert "q1.example.org: the check failed: the cluster is at version 6" in said
+    said = desk.run("shadowq init . --package shadowq-0.6*.whl; ./deploy.sh", status=1).stderr
+    assert "q1.example.org: the check failed: the cluster is at version 7" in said
     desk.run("shadowq init . --package ~/clone")
     assert any("knows of no good backup" in warning for warning in desk.json("doctor")["warnings"])
 

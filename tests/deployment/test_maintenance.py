@@ -12,6 +12,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from shadowq.protocol.versions import OLDEST_PEER
 from shadowq.version import VERSION
 from tests.deployment.desk import Desk, five_years_ago, new_desk
 from tests.drills.disasters.site import blocks_of
@@ -50,7 +51,7 @@ def _upgrade_from_0_4(desk: Desk) -> None:
     assert desk.processes() == running
     desk.run(*blocks_of("upgrading.md")["Upgrade from an older release"])
     assert desk.releases() == [VERSION] * 6
-    assert desk.json("upgrade")["version"] == 5
+    assert desk.json("upgrade")["version"] == OLDEST_PEER
     desk.run(finish)
 
 

@@ -1,4 +1,4 @@
-"""The cases. They also run with the library of 0.5.0, so what came later is imported by the case that needs it."""
+"""The cases. They also run with the last release's library, so what came later is imported where it is needed."""
 
 import importlib
 

@@ -62,17 +62,17 @@ check_host() {
   [[ $BACKUPS != /* ]] || check_backup_directory
 }
 
-# Only release 0.5 runs beside a cluster below version 5. A newer one raises such a cluster if no old process runs.
+# Only release 0.6 runs beside a cluster below version 6. A newer one raises such a cluster if no old process runs.
 check_release() {
   local unit version running=''
-  [[ $WHEEL != shadowq-0.[0-4].* ]] || fail "these scripts cannot install $WHEEL: give shadowq init a --package of 0.5.0 or newer"
-  [[ -n $WHEEL && $WHEEL != shadowq-0.5.* && -x /opt/shadowq/bin/python ]] || return 0
+  [[ $WHEEL != shadowq-0.[0-5].* ]] || fail "these scripts cannot install $WHEEL: give shadowq init a --package of 0.6.0 or newer"
+  [[ -n $WHEEL && $WHEEL != shadowq-0.6.* && -x /opt/shadowq/bin/python ]] || return 0
   for unit in "${UNITS[@]}"; do [ "$unit" = etcd ] || ! listens "$HOST" "${PORT[$unit]}" || running=yes; done
   [ -n "$running" ] || return 0
   version=$(cluster_version)
   [ -n "$version" ] || version=$(newest_version /opt/shadowq)
-  ((version >= 5)) ||
-    fail "the cluster runs at version $version, and $WHEEL cannot run beside it. Either deploy a --package of 0.5.0 first," \
+  ((version >= 6)) ||
+    fail "the cluster runs at version $version, and $WHEEL cannot run beside it. Either deploy a --package of 0.6.0 first," \
       "and run shadowq upgrade --finish. Or stop all managers and nodes, and deploy again:" \
       "for host in $HOSTS; do ./on.sh \$host \"systemctl stop 'shadowq-manager*' 'shadowq-node*'\"; done"
 }

@@ -45,8 +45,8 @@ variable "package" {
   }
 
   validation {
-    condition     = !can(regex("shadowq-0\\.[0-4]\\.[^/]*\\.whl", var.package))
-    error_message = "package: these modules need release 0.5 or newer. For an older one, use the modules of that release."
+    condition     = !can(regex("shadowq-0\\.[0-5]\\.[^/]*\\.whl", var.package))
+    error_message = "package: these modules need release 0.6 or newer. For an older one, use the modules of that release."
   }
 }
 

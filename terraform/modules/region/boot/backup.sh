@@ -5,7 +5,6 @@
   --query SecretString --output text >/etc/shadowq/backup.key; do
   sleep 5
 done
-[[ $(shadowq backup run --help) == *--place-region* ]] || BACKUP_REGION= # release 0.5 backs up all queues anywhere
 cat >/etc/shadowq/backup.env <<EOF
 SHADOWQ_MANAGER=$MANAGERS
 SHADOWQ_SECRET_FILE=/etc/shadowq/secret

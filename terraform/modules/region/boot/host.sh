@@ -35,6 +35,4 @@ MANAGERS="$MANAGERS --tls-ca $PWD/ca.crt --tls-cert $PWD/me.crt --tls-key $PWD/m
   serve manager "--fail-early http://127.0.0.1:9425/readyz --output /dev/null http://127.0.0.1:7601/readyz"
 sed -i "1a $PWD/host/install.sh wait || exit" /usr/local/bin/shadowq-complete # which asks etcd, too
 
-# Release 0.5 gives full access without an option for it.
-[[ $(shadowq keys create --help) == *--full-access* ]] && access=--full-access || access=
-[ -z "$FIRST" ] || secret access-key shadowq keys create admin $access >/dev/null
+[ -z "$FIRST" ] || secret access-key shadowq keys create admin --full-access >/dev/null

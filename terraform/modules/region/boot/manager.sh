@@ -46,7 +46,5 @@ if [ -n "$ROLES" ]; then
 fi
 MANAGERS="$MANAGERS $TLS_OPTIONS" serve manager http://127.0.0.1:9425/readyz
 
-# Release 0.5 gives full access without an option for it.
-[[ $(shadowq keys create --help) == *--full-access* ]] && access=--full-access || access=
-create_access_key() { shadowq keys create admin $access --manager 127.0.0.1:9424 --secret-file /etc/shadowq/secret $TLS_OPTIONS; }
+create_access_key() { shadowq keys create admin --full-access --manager 127.0.0.1:9424 --secret-file /etc/shadowq/secret $TLS_OPTIONS; }
 [ -z "$FIRST" ] || secret access-key create_access_key >/dev/null

@@ -141,14 +141,14 @@ def test_the_installer_asks_the_cluster_before_a_key_goes(is_rewritten: str, exp
 @pytest.mark.parametrize(
     ("wheel", "installed", "answer", "running", "expected"),
     [
-        ("0.6.0", 4, 4, "manager", "cannot run beside it"),
-        ("0.6.0", 5, 4, "manager", "cannot run beside it"),
-        ("0.6.0", 4, None, "node@2", "cannot run beside it"),
-        ("0.6.0", 4, None, "etcd", ""),
-        ("0.6.0", 5, 5, "manager", ""),
-        ("0.6.0", 6, None, "node@2", ""),
-        ("0.5.0.dev0", 4, 4, "manager", ""),
-        ("0.4.0.dev0", 4, 4, "manager", "a --package of 0.5.0 or newer"),
+        ("0.7.0", 5, 5, "manager", "cannot run beside it"),
+        ("0.7.0", 6, 5, "manager", "cannot run beside it"),
+        ("0.7.0", 5, None, "node@2", "cannot run beside it"),
+        ("0.7.0", 5, None, "etcd", ""),
+        ("0.7.0", 6, 6, "manager", ""),
+        ("0.7.0", 7, None, "node@2", ""),
+        ("0.6.0.dev0", 5, 5, "manager", ""),
+        ("0.5.0.dev0", 5, 5, "manager", "a --package of 0.6.0 or newer"),
     ],
 )
 def test_no_release_is_installed_beside_a_cluster_that_is_too_old(

@@ -411,10 +411,6 @@ def test_the_region_of_a_place_reaches_the_rounds_and_no_other_place() -> None:
     init(*HOSTS, "--backups=s3://bucket/live", "--place-region=b")
     init("--backups=s3://bucket/live/")
     assert regions() == ["b", "b"]
-    init("--package", wheel("0.5.0"))
-    assert regions() == []
-    init("--package", wheel("0.6.0"))
-    assert regions() == ["b", "b"]
     init("--backups=s3://other/live")
     assert regions() == []
 
