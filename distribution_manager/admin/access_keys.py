@@ -5,7 +5,7 @@ POST creates the key in the body. POST to ``rotate``, ``change`` and ``revoke`` 
 Model: a change is one transaction on etcd. All managers see it through their watch.
 Invariant: a secret leaves a manager only for a backup, as it is stored: encrypted if this manager has a
 ``--key-encryption-file``. Whoever creates a key chooses its id and secret, so that the request can be repeated at
-another manager. No key has an expiry while a manager of release 0.5, which would ignore it, may run.
+another manager.
 """
 
 import asyncio
@@ -40,7 +40,6 @@ from shadowq.admin import routes
 from shadowq.admin.access import CreatedKey, GrantRow, KeyList, KeyQuery, KeyRow, RotatedKey, RotateQuery
 from shadowq.admin.route import Empty
 from shadowq.now import utc_text
-from shadowq.protocol import versions
 from shadowq.protocol.answers import decode_json
 from shadowq.protocol.errors import ProtocolError, ShadowQError
 from shadowq.text.text_files import TextFileError, convert
@@ -108,9 +107,7 @@ class AccessKeysApi:
         check_record(record)
         check_explicit(record.grants)
         check_effective(record.grants)
-        if record.expires_ms:
-            self._check_upgraded()
-            self._check_future(record.expires_ms)
+        self._check_future(record.expires_ms)
         # A revocation tells keys of the same id apart by this time.
         record = replace(record, created_ms=record.created_ms or self._now_ms, first_created_ms=0, successor="")
         name, secret = record.access_key_id, record.secret
@@ -170,19 +167,12 @@ class AccessKeysApi:
             raise RefusalError(400, f"an access key has at most {KEY_BYTES_MAX} bytes with its grants: use wildcards")
         return convert(decode_json(body, object), kind, "the key")
 
-    def _check_upgraded(self) -> None:
-        if self.driver.cluster.version < versions.KEY_LIFE_CYCLE:
-            raise RefusalError(
-                409, "keys expire and change only in a cluster at version 6: run shadowq upgrade --finish"
-            )
-
     def _check_future(self, expires_ms: int) -> None:
         if 0 < expires_ms <= self._now_ms:
             raise InvalidKeyError(f"expiry: {utc_text(expires_ms)} has passed. To end a key now, revoke it")
 
     async def _read(self, access_key_id: str) -> tuple[AccessKeyRecord, Compare]:
         """The key as etcd has it, and the condition that it stays so."""
-        self._check_upgraded()
         key = access_key_key(access_key_id)
         if (item := (await transact(self.driver, Transaction([], [], [key]))).found.get(key)) is None:
             raise RefusalError(404, _NO_KEY)
@@ -219,7 +209,7 @@ class AccessKeysApi:
             current, read = Directory(), await transact(self.driver, Transaction([], [], [key]))
             current.outcome(read)
             known = current if read.found else self._directory
-            removal = revoke(known, key, self.driver.cluster.version, with_later_records=True)
+            removal = revoke(known, key, with_later_records=True)
             if (
                 await transact(self.driver, replace(removal, compares=[Compare(key, current.revision(key))]))
             ).succeeded:

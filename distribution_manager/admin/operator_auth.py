@@ -201,7 +201,7 @@ class Operators:
         key = operator_key(name)
         if name not in self._directory.operators and key not in self._directory.unreadable:
             raise RefusalError(404, f"there is no operator {name!r}: see shadowq operators list")
-        await transact(self._driver, revoke(self._directory, key, self._driver.cluster.version))
+        await transact(self._driver, revoke(self._directory, key))
         return {}
 
 

@@ -150,10 +150,10 @@ class Environment:
     def send_deferred(self, node: str) -> None:
         self.work.to_nodes.take_deferred(node)
 
-    def encrypts(self, node: str) -> bool | None:
-        """Return what the node has said last: to this manager, or else to any. None: its release does not say."""
+    def encrypts(self, node: str) -> bool:
+        """Return what the node has said last: to this manager, or else to any."""
         record = self.directory.nodes.get(node)
-        return self.links.encrypts.get(node, None if record is None else record.encrypts)
+        return self.links.encrypts.get(node, bool(record and record.encrypts))
 
     def address(self, node: str) -> str | None:
         record = self.directory.nodes.get(node)

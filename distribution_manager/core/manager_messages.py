@@ -63,7 +63,10 @@ class NodeView(Value, frozen=True):
 
 
 class View(Value, frozen=True):
-    """See health_reports.py. ``nodes``: those linked to the sender. ``stalled``: its shards that make no progress."""
+    """See health_reports.py. ``nodes``: those linked to the sender. ``stalled``: its shards that make no progress.
+
+    The last release sends True after these fields, so a new field cannot take that place yet.
+    """
 
     nodes: dict[str, NodeView]
     has_etcd: bool
@@ -72,8 +75,6 @@ class View(Value, frozen=True):
     saturations: tuple[Saturation, ...] = ()
     shards_revision: int = 0
     """Of the newest shard record that the sender has read."""
-    ends_waits: bool = True
-    """Only managers of version 5 read it. Without it, they would cut long polls into waits of a second."""
 
 
 class ManagerPong(Value, frozen=True, tag=3):

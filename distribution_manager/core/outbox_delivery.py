@@ -5,7 +5,7 @@ manager sends it to the target queue as an Accept operation. When that is commit
 the outbox. Whatever is interrupted is repeated. Each target has a lane, and waits for no other.
 If the target was deleted, a Settle gives its messages another one (``_target_instead``). Copies go to the dead-letter
 queue of their subscription or source, or else to the source's keeper (queue_config/keeper_queues.py), for which they
-wait. Before version 6 they are dropped instead. A target that is closed to them (service/consent.py) counts as deleted.
+wait. A target that is closed to them (service/consent.py) counts as deleted.
 Invariant: each message arrives exactly once, because the target accepts each number of an outbox only once, and a new
 target is in the log before anything is sent to it. But a queue that is deleted forgets what it has accepted: a message
 that it took just before, and that is not settled yet, also goes to the new target.
@@ -34,7 +34,6 @@ from distribution_manager.core.request import Request
 from distribution_manager.core.routing.router import Router
 from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard.outbox_lanes import Lane, OutboxLanes
-from shadowq.protocol import versions
 from shadowq.protocol.commands import Accept, Cause, OutboxMessage, Result, Settle, ShardKey, Summary, Tick
 from shadowq.protocol.limits import REDRIVEN_PER_DELIVERY_MAX
 from shadowq.protocol.task_options import STATUS_RETENTION
@@ -86,7 +85,7 @@ class _Delivery:
         self._run = list(takewhile(lambda one: one.copy == first.copy, self._run))
         if not first.copy:
             self._instead = _target_instead(self._run, self._source)
-        elif self._env.version >= versions.KEPT_COPIES:
+        else:
             self._instead, self._keeper = self._dead_letter_queue(), keeper_name(self._source)
         if first.copy or self._instead or self._leader.sealed:
             self._missing = self._name

@@ -32,7 +32,6 @@ from distribution_manager.service.queue_service import QueueService
 from distribution_manager.service.results import RefusalReason
 from distribution_manager.service.shard_calls import together
 from shadowq.net.peer_http import PeerHttp
-from shadowq.protocol import versions
 from shadowq.protocol.browsing import Browse, Browsed, Cursor, Filter, Found, decode_browsed
 from shadowq.protocol.commands import Act, Content, Items, OutboxMessage, Refusal, Repair, encode
 from shadowq.protocol.damage import WITHHELD_MS, is_lost
@@ -216,10 +215,9 @@ class MessageBrowser:
             step.in_flight += outcomes.count(Refusal.NOT_WAITING) + outcomes.count(Refusal.HANDLE_EXPIRED)
 
     async def _outcomes(self, queue: QueueMetadata, job: Job, target: str, found: list[Found]) -> list[Refusal | None]:
-        is_ordered = queue.fifo and self._queues.supports(versions.ORDERED_REPAIRS)
         if job.dry_run:
             takes = job.verb not in {"copy", "release"}
-            return _passed_over(found, ordered=is_ordered) if takes else [None] * len(found)
+            return _passed_over(found, ordered=queue.fifo) if takes else [None] * len(found)
         messages, shard = [one.message for one in found], queue.shard(found[0].shard)
         if job.verb == "copy":
             assert job.target is not None
@@ -232,7 +230,7 @@ class MessageBrowser:
                 await self._queues.accept(job.target, f"copy/{shard}/{job.id}", copies)
             return [Refusal.UNKNOWN_MESSAGE if is_lost(one.content) else None for one in messages]
         handles = [(one.key, one.delivery) for one in messages]
-        command = Repair(_ACTS[job.verb], handles, target, job.id if job.verb == "release" or is_ordered else "")
+        command = Repair(_ACTS[job.verb], handles, target, job.id if job.verb == "release" or queue.fifo else "")
         _, _, result = await self._queues.execute(queue, shard, command, INTERNAL)
         assert isinstance(result, Items), "a Repair is answered by Items"
         return result.outcomes

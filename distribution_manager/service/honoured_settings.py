@@ -9,7 +9,6 @@ from collections.abc import Container, Mapping
 from distribution_manager.access.key_cache import ACCOUNT
 from distribution_manager.access.policy_conditions import PolicyError
 from distribution_manager.core.etcd.records import QueueMetadata, meta_key
-from distribution_manager.core.queue_config.history_attributes import ARCHIVE, HISTORY
 from distribution_manager.core.queue_config.keeper_queues import inherited, source_of
 from distribution_manager.core.queue_config.queue_attributes import (
     ALLOWED_REGIONS,
@@ -20,14 +19,11 @@ from distribution_manager.core.queue_config.queue_attributes import (
     region_names,
 )
 from distribution_manager.core.queue_config.schedule_attributes import EMPTY_BODY, SCHEDULE_PREFIX, schedules_of
-from distribution_manager.core.queue_config.task_attributes import RATES
 from distribution_manager.service.consent import sources_of, targets_in
 from distribution_manager.service.errors import InvalidAttributeError
 from distribution_manager.service.queue_lookup import QueueFinder
 from distribution_manager.service.task_checks import why_stranded
-from shadowq.protocol import versions
 from shadowq.protocol.dead_letter_queues import dead_letter_queue_name
-from shadowq.protocol.rates import has_period
 from shadowq.protocol.task_options import KEEP_ORIGINALS
 
 ANY_ACCOUNT = "000000000000"
@@ -40,14 +36,11 @@ class HonouredSettings(QueueFinder):
     """The keys in etcd that have unencrypted schedules."""
 
     def why_unencrypted(self, attributes: Mapping[str, str | None]) -> str:
-        """Returns why the messages of a queue with these attributes are stored in plaintext, or "".
-
-        A node of release 0.5, which does not say, counts as being like the others.
-        """
+        """Returns why the messages of a queue with these attributes are stored in plaintext, or ""."""
         if reason := self._why_plain_schedules(attributes):
             return reason
         said = {node: self.driver.core.env.encrypts(node) for node in self._directory.nodes}
-        if keyless := [node for node, encrypts in said.items() if encrypts is False]:
+        if keyless := [node for node, encrypts in said.items() if not encrypts]:
             return f"node {min(keyless)} has no key: give every node an --encryption-key-file"
         if not any(said.values()):
             return "no node is known to encrypt: give the nodes an --encryption-key-file"
@@ -73,17 +66,10 @@ class HonouredSettings(QueueFinder):
 
     def check_honoured(self, attributes: Mapping[str, str | None]) -> None:
         """Raises InvalidAttributeError if a call sets attributes that would not do what they say in this cluster."""
-        said = map(self.driver.core.env.encrypts, self._directory.nodes)
-        may_know = self.supports(versions.REPORTED_ENCRYPTION) or any(one is not None for one in said)
-        if (name := asked_encryption(attributes)) and may_know and (reason := self.why_unencrypted(attributes)):
+        if (name := asked_encryption(attributes)) and (reason := self.why_unencrypted(attributes)):
             raise InvalidAttributeError(
                 name, f"Messages would not be encrypted, since {reason}. Or omit the attribute."
             )
-        if (name := next(filter(attributes.get, (HISTORY, ARCHIVE)), "")) and not self.supports(versions.HISTORY):
-            raise InvalidAttributeError(name, "It needs a cluster at version 6: run shadowq upgrade --finish.")
-        for name in () if self.supports(versions.RATE_PERIODS) else RATES:
-            if has_period(attributes.get(name)):
-                raise InvalidAttributeError(name, "Its period needs cluster version 6: run shadowq upgrade --finish.")
         for name in ("RedrivePolicy", "RedriveAllowPolicy"):
             for account in _ACCOUNT_IN_ARN.findall(attributes.get(name) or ""):
                 if account != ANY_ACCOUNT and self.is_foreign(account):

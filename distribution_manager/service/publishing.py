@@ -23,7 +23,6 @@ from distribution_manager.service.filter_policies import Budget, Candidate, Filt
 from distribution_manager.service.retry_headers import Invocation
 from distribution_manager.service.send_calls import SendCalls, SendOutcomes, charge
 from distribution_manager.service.task_checks import Asker
-from shadowq.protocol import versions
 from shadowq.protocol.commands import Content, Heading, Published, Recipient
 from shadowq.protocol.errors import InvalidMessageError
 from shadowq.protocol.message_rules import unpack_attributes
@@ -66,7 +65,7 @@ class Publisher:
         """One outcome for each message. The front end has checked the messages, and has set their ``sender_id``.
 
         Raises the errors of ``QueueService.send``. A filter that cannot decide fails the call if only the keeper would
-        get its messages, and always before version 6.
+        get its messages.
         """
         queues, (principal, conditions) = self._queues, asker
         charge(principal, [content for content, _ in messages])
@@ -130,7 +129,7 @@ class Publisher:
         selected = [sum(index.select(one) for index in audience.indexes) for one in candidates]
         budget.index_steps = budget.steps
         places = [place for place, bit in enumerate(f"{reduce(int.__or__, selected, 0):b}"[::-1]) if bit == "1"]
-        keeper = keeper_name(audience.topic) if self._queues.supports(versions.KEPT_COPIES) else ""
+        keeper = keeper_name(audience.topic)
         chosen: list[list[Recipient]] = [[] for _ in messages]
         refused: list[Recipient] = []
         undecided = ""
@@ -148,9 +147,8 @@ class Publisher:
                 if recipient.refusal:
                     recipient = replace(recipient, fallback=recipient.fallback or keeper)
                     refused.append(recipient)
-                if keeper or not recipient.refusal:
-                    recipients.append(recipient)
-        if undecided and not (keeper and any(one.fallback != keeper for each in chosen for one in each)):
+                recipients.append(recipient)
+        if undecided and all(one.fallback == keeper for each in chosen for one in each):
             raise InvalidMessageError(undecided)
         arn = self._queues.access.topic_arn(name)
         return [

@@ -75,7 +75,6 @@ from distribution_manager.service.tags import (
     is_own_tag,
 )
 from distribution_manager.service.task_checks import Asker
-from shadowq.protocol import versions
 from shadowq.protocol.commands import FIRST_ATTEMPT, Seal, ShardKey
 from shadowq.protocol.text_validation import is_queue_name
 from shadowq.protocol.topics import is_topic
@@ -148,7 +147,7 @@ class QueueService(SendCalls):
             shadow_factor=factor,
             shadow_factor_grows=shadow_factor is None,
         )
-        if asker and self.access.enforced and not is_topic(name) and self.supports(versions.BOUND_CONSENT):
+        if asker and self.access.enforced and not is_topic(name):
             wanted = as_created_by(asker, wanted, self._directory.queues.values(), self.access)
         check_growth(None, wanted)
         await self._task_checks.attributes(name, {}, wanted_attributes, asker)
@@ -286,7 +285,7 @@ class QueueService(SendCalls):
                 pause = pause_of(after.attributes, now_ms)
                 audit_log.info("%s has %s queue %s", author(principal), "paused" if pause else "resumed", queue.name)
         if changes or factor is not None:
-            commands = configure_commands(after, self._cluster.version)
+            commands = configure_commands(after)
             await together(self.execute(after, shard, one, principal) for shard, one in commands.items())
         await self.renew_consent(queue.name, targets_in(changes))
         return after
@@ -339,7 +338,7 @@ class QueueService(SendCalls):
         logged, now_ms = await self._logged_version(queue), self.driver.now().clock_ms
         after = await self._etcd.run(lambda: queue_transactions.edit_queue(queue.queue_id, edit, now_ms, logged))
         if after.version > logged:
-            commands = configure_commands(after, self._cluster.version)
+            commands = configure_commands(after)
             callers = {one.access_key_id: one for one in principals or [INTERNAL]}.values()
             await together(self.execute(after, shard, one, by) for shard, one in commands.items() for by in callers)
 
@@ -388,15 +387,14 @@ class QueueService(SendCalls):
             self._directory.check(shard_record_key(shard))  # begin no deletion that cannot be finished
         if await self._bind(queue, invocation):
             return  # this may be a new queue of the same name
-        delivers = is_topic(queue.name) or self.supports(versions.KEPT_COPIES)
-        needs_quorum = delivers and (is_topic(queue.name) or COPY_TO in queue.attributes)
+        needs_quorum = is_topic(queue.name) or COPY_TO in queue.attributes
         tolerated = () if needs_quorum else (NoQuorumError,)
-        recorded = [one for one in queue.live_shards if delivers and one in self._directory.shards]
+        recorded = [one for one in queue.live_shards if one in self._directory.shards]
         asked = [one for one in recorded if needs_quorum or not self.driver.is_unavailable(one)]
         with suppress(*tolerated):
             await together(self._await_outbox(queue, shard) for shard in asked)
         with suppress(*tolerated):
-            await self._seal(queue, principal, delivers=delivers)
+            await self._seal(queue, principal)
         now_ms = self.driver.now().clock_ms
         attempts = 0
 
@@ -433,13 +431,13 @@ class QueueService(SendCalls):
                 "queues that shadowq doctor names, or delete them to make those messages undeliverable."
             )
 
-    async def _seal(self, queue: QueueMetadata, principal: Principal, *, delivers: bool) -> None:
+    async def _seal(self, queue: QueueMetadata, principal: Principal) -> None:
         """A sealed shard answers nothing but another Seal. That answer has a summary."""
 
         async def is_empty(shard: ShardKey) -> bool:
             answer = await self.driver.submit(shard, Seal(), principal.access_key_id)
             self._result(answer, queue)
-            return not delivers or (answer.summary is not None and not answer.summary.outbox)
+            return answer.summary is not None and not answer.summary.outbox
 
         async def further_are_empty(record: QueueMetadata) -> list[bool]:
             """A shard whose record a restored etcd has lost gets no owner once the home shard is sealed."""

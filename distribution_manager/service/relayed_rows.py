@@ -35,7 +35,6 @@ from distribution_manager.service.send_calls import charge
 from distribution_manager.service.shard_calls import together
 from distribution_manager.service.task_checks import Asker
 from distribution_manager.trace_parents import from_w3c
-from shadowq.protocol import versions
 from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq.protocol.commands import (
     DATABASE_PREFIX,
@@ -53,7 +52,7 @@ from shadowq.protocol.errors import InvalidMessageError
 from shadowq.protocol.ids import parts_of_id
 from shadowq.protocol.limits import KIB
 from shadowq.protocol.message_rules import content_bytes
-from shadowq.protocol.relaying import BATCH_BYTES_MAX, NEEDS_UPGRADE, Batch, Outcome, Report, Row, content_of
+from shadowq.protocol.relaying import BATCH_BYTES_MAX, Batch, Outcome, Report, Row, content_of
 from shadowq.protocol.topics import TOPIC_PREFIX, is_topic
 from shadowq.text.quoting import excerpt
 
@@ -84,8 +83,6 @@ async def relay(queues: QueueService, data: bytes, asker: Asker) -> Relayed:
             raise InvalidMessageError("A relay needs an access key.")
         queues.relay_reports.add(request, asker[0])
         return Relayed(encode(Outcome()))
-    if not queues.supports(versions.RELAYED_ROWS):
-        raise InvalidMessageError(NEEDS_UPGRADE)
     rows = [row for _, row in request.rows]
     if any(a >= b for a, b in pairwise([request.after, *(number for number, _ in request.rows)])):
         raise InvalidMessageError("The numbers of the rows do not rise.")

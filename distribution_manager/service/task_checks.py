@@ -16,7 +16,6 @@ from distribution_manager.core.queue_config.task_attributes import COPY_TO, is_t
 from distribution_manager.service.errors import InvalidAttributeError, drop_tracebacks
 from distribution_manager.service.queue_lookup import QueueFinder
 from distribution_manager.service.task_attribute_validation import check_combination, invalid, targets_of
-from shadowq.protocol import versions
 from shadowq.protocol.commands import Content
 from shadowq.protocol.errors import InvalidMessageError
 from shadowq.protocol.option_validation import Errors, check_dependencies, invalid_option, with_options
@@ -54,8 +53,7 @@ class TaskChecks:
                 raise invalid_option(content, "reply-to", "Must be the name, URL or ARN of a queue that exists.")
             if reason := why_stranded(reply):
                 raise invalid_option(content, "reply-to", reason)
-            if self._queues.supports(versions.BOUND_CONSENT):
-                content = replace(content, task=replace(content.task, reply_owner=reply.creator or asker[0].arn))
+            content = replace(content, task=replace(content.task, reply_owner=reply.creator or asker[0].arn))
         return content
 
     async def attributes(

@@ -55,7 +55,6 @@ from distribution_manager.service.record_limits import check_growth
 from distribution_manager.service.retry_headers import NO_INVOCATION, Invocation
 from distribution_manager.service.tags import check_tags, is_own_tag
 from distribution_manager.service.task_checks import Asker, refuse_keeper, why_stranded
-from shadowq.protocol import versions
 from shadowq.protocol.errors import RejectedError
 from shadowq.protocol.text_validation import is_topic_name
 from shadowq.protocol.topics import (
@@ -208,10 +207,6 @@ class TopicService:
 
     def _check_room(self, attributes: Attributes) -> None:
         count, known = count_subscriptions(attributes), self._queues.driver.directory.queue_ids
-        if count >= PLAIN_SUBSCRIPTIONS_MAX and not self._queues.supports(versions.MANY_SUBSCRIPTIONS):
-            raise TooManySubscriptionsError(
-                f"A topic has at most {PLAIN_SUBSCRIPTIONS_MAX} subscriptions until shadowq upgrade --finish."
-            )
         if count < SUBSCRIPTIONS_MAX:
             return
         absent = {key: text for key, text in attributes.items() if key.removeprefix(SUBSCRIPTION_PREFIX) not in known}

@@ -11,10 +11,10 @@ from itertools import batched
 from msgspec.structs import replace
 
 from shadow_nodes.core.logged_outcomes import chunks_of, first_happened, outcomes_between, without_arrivals
+from shadow_nodes.core.machine import log_versions
 from shadow_nodes.core.replica import Replica
 from shadow_nodes.core.replica_checkpoints import expire_log
 from shadow_nodes.core.retained_log import checked_entry
-from shadowq.protocol import versions
 from shadowq.protocol.commands import encode
 from shadowq.protocol.envelopes import ENCODED_MARKS
 from shadowq.protocol.history import ERASED, Earlier, Search, contents_in, has_text, spellings
@@ -89,7 +89,7 @@ def expire(replica: Replica, before_ms: int) -> None:
 
 def needed_since_ms(replica: Replica, since_ms: int) -> int:
     """A history since this Unix time needs the log from the send of its oldest message on. Raises DamagedError."""
-    if replica.machine.settings.history_ms == 0 or replica.machine.version < versions.HISTORY:
+    if replica.machine.settings.history_ms == 0 or replica.machine.version < log_versions.HISTORY:
         return since_ms
     seq = replica.retained.seq_before(since_ms, replica.durable_seq)
     happened = first_happened(replica.retained.chunks(seq, seq + 1), seq)

@@ -23,7 +23,6 @@ from shadow_nodes.core.shard_clock import ShardClock
 from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, Store
 from shadow_nodes.core.write_buffer import WriteBuffer
 from shadowq.now import Now
-from shadowq.protocol import versions
 from shadowq.protocol.commands import ANSWERED_BY_COMMIT, Entry, Result, Upgrade, decode_entry, encode
 from shadowq.protocol.errors import CorruptError, DamagedError, UnreadableError
 from shadowq.protocol.limits import (
@@ -228,7 +227,7 @@ class Replica:
 
     @property
     def lacks_history(self) -> bool:
-        return self.retained.may_lack and self.machine.version >= versions.HISTORY
+        return self.retained.may_lack and self.machine.version >= log_versions.HISTORY
 
     @property
     def blank(self) -> bool:

@@ -78,9 +78,9 @@ class KeyRow(KeyFields):
 
     created: str
     encrypted: bool
-    expires: NotRequired[str | None]
-    expired: NotRequired[bool]
-    successor: NotRequired[str | None]
+    expires: str | None
+    expired: bool
+    successor: str | None
     last_used: NotRequired[str | None]
 
 
@@ -98,8 +98,8 @@ class KeyList(TypedDict):
 
     keys: list[KeyRow]
     unreadable: list[str]
-    checked: NotRequired[bool]
-    file: NotRequired[str | None]
+    checked: bool
+    file: str | None
 
 
 class NewOperator(TypedDict):

@@ -109,7 +109,7 @@ class Checkup(ProcessCheckup):
     not_serving: NotRequired[str]
     refused: list[RefusedClient]
     full_queues: NotRequired[dict[str, int]]
-    ineffective_denies: NotRequired[dict[str, str]]
+    ineffective_denies: dict[str, str]
     usage_problem: NotRequired[str]
     relays: NotRequired[list[RelayCheckup]]
     managers: list[ManagerCheckup]

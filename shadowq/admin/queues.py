@@ -184,9 +184,9 @@ class SubscriptionRow(TypedDict):
     ``attributes``: all that can be set, by SNS's names. Those without a value are empty.
     """
 
-    id: NotRequired[str]
-    attributes: NotRequired[dict[str, str]]
-    replay_status: NotRequired[str | None]
+    id: str
+    attributes: dict[str, str]
+    replay_status: str | None
     queue: str
     raw: bool
     filter_policy: str | None
@@ -201,19 +201,19 @@ class QueueDetails(TypedDict):
     ``settable``: the names that a change may have, besides ``Schedule.NAME`` for a queue.
     """
 
-    id: NotRequired[str]
-    arn: NotRequired[str]
-    attributes: NotRequired[dict[str, str]]
-    settable: NotRequired[list[str]]
+    id: str
+    arn: str
+    attributes: dict[str, str]
+    settable: list[str]
     schedules: list[ScheduleRow]
     subscribers: list[SubscriberRow]
-    subscriptions: NotRequired[list[SubscriptionRow]]
+    subscriptions: list[SubscriptionRow]
     keeps_originals: bool
     tags: dict[str, str]
     policy: str | None
     dead_letter_sources: list[str]
     dead_letter_source_count: int
-    max_rate: NotRequired[int | str | None]
+    max_rate: int | str | None
 
 
 class ShardAttributes(TypedDict, total=False):

@@ -235,7 +235,7 @@ class QueueStatus(ReplicaSetStatus):
     missing_dead_letter_queue: str | None
     missing_subscribers: list[str]
     denying_subscribers: NotRequired[list[str]]
-    forbidden_nodes: NotRequired[list[str]]
+    forbidden_nodes: list[str]
     limits: dict[str, str]
     pause: PauseState | None
 

@@ -1,6 +1,6 @@
 """The state of the nodes' data at rest."""
 
-from typing import Final, NotRequired, TypedDict
+from typing import Final, TypedDict
 
 NODE_STORAGE_PATH: Final = "/storage"
 """At a node. GET answers a NodeStorage. POST starts a scrub first."""
@@ -38,7 +38,7 @@ class NodeStorage(TypedDict):
     repaired: int
     resynced: int
     lost: list[LostMessage]
-    damaged_histories: NotRequired[list[str]]
+    damaged_histories: list[str]
     key: str
     keys: list[str]
     key_file_problem: str

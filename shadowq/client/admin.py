@@ -413,7 +413,7 @@ class AdminClient:
         """The manager for each attempt. Before the caller takes the next, it adds to ``failures``."""
         while True:
             for url, health in self._managers():
-                if re.match(r"0\.[1-4]\.", release := health.get("version", "")):
+                if re.match(r"0\.[1-5]\.", release := health.get("version", "")):
                     raise ClusterError(f"{url} runs release {release}: use that release's command, or {BOTH_WAYS}")
                 retries.begin(time.monotonic(), self._urls.index(url))
                 yield url, health

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from shadowq.outbox.database import Session
 from shadowq.protocol.errors import ProtocolError, ShadowQError
-from shadowq.protocol.relaying import BATCH_BYTES_MAX, BATCH_ROWS_MAX, NEEDS_UPGRADE, Batch, Outcome, Report, Row
+from shadowq.protocol.relaying import BATCH_BYTES_MAX, BATCH_ROWS_MAX, Batch, Outcome, Report, Row
 from shadowq.protocol.value import peer_decoder
 from shadowq.v1 import ERROR_BYTES_MAX
 from shadowq.v1.texts import fitted
@@ -40,12 +40,7 @@ _IS_OPEN: Final = "destination = :destination AND batch_stamp = :stamp"
 
 
 def ask(send: Sender, request: Batch | Report) -> Outcome:
-    try:
-        return _decode(send(msgspec.msgpack.encode(request)))
-    except ShadowQError as error:
-        if getattr(error, "code", "") in ("UNIMPLEMENTED", "UnknownOperationException"):  # The manager is older.
-            raise ProtocolError(NEEDS_UPGRADE) from error
-        raise
+    return _decode(send(msgspec.msgpack.encode(request)))
 
 
 def new_stamp() -> int:

@@ -21,7 +21,7 @@ class Filter(Value, frozen=True):
     """A message has to match all that is given.
 
     ``body``: a part of it. ``attributes``: see ``Subscriber.match``. ``source``: the queue that dead-lettered it.
-    ``loosely``: case, JSON's escapes, and white space around its punctuation do not count, except at an older node.
+    ``loosely``: case, JSON's escapes, and white space around its punctuation do not count.
     """
 
     message_id: str = ""

@@ -968,7 +968,7 @@ class Summary(Value, frozen=True):
     lanes: LaneTotals | None = None
     """It is set while the outbox has messages."""
     open_groups: int | None = None
-    """The FIFO groups that had a message for a receive at the last entry. Other queues and older nodes give None."""
+    """The FIFO groups that had a message for a receive at the last entry. Other queues give None."""
 
     @property
     def runnable(self) -> int:

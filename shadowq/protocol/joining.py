@@ -21,9 +21,9 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
     process_id: int = msgspec.field(name="life")
     standing: Standing = FIRST_STANDING
     has_logs: bool = False
-    encrypts: bool | None = None
+    encrypts: bool = False
     shards_version: int = 0
-    """The highest at which one of its shards works. A node of version 5 does not say."""
+    """The highest at which one of its shards works."""
 
 
 class Announcement(msgspec.Struct, frozen=True, kw_only=True):

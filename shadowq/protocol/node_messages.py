@@ -392,7 +392,7 @@ class Welcome(Value, frozen=True, tag=40):
     ``release`` is ShadowQ's version, for people. The node knows the versions from ``version`` to ``newest`` (see
     versions.py). ``shards_version`` is the highest at which a shard in its store works.
     ``age`` and ``written_ms``: see StoreAge. ``former``: what the store was before it was set back. ``seen``: the ages
-    of other nodes' stores that it knows. ``encrypts``: it has a key for its store; None before version 6.
+    of other nodes' stores that it knows. ``encrypts``: it has a key for its store.
     The defaults let a manager read the Welcome of any release, so that it can refuse it with a reason.
     """
 
@@ -410,7 +410,7 @@ class Welcome(Value, frozen=True, tag=40):
     former: list[FormerStore] = []
     seen: dict[str, StoreAge] = {}
     standing: Standing = FIRST_STANDING
-    encrypts: bool | None = None
+    encrypts: bool = False
 
 
 class Faults(Value, frozen=True):

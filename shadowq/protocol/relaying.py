@@ -40,7 +40,6 @@ GAPS_MAX: Final = 20
 ID_PATTERN: Final = "[0-9a-f]{8}-[0-9a-f]{4}-8[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{10}ff"
 """A row's id becomes its message's id. No send has the index that its last digits stand for (ids.py)."""
 DELAY: Final = "shadowq.delay-seconds"
-NEEDS_UPGRADE: Final = "The outbox needs a cluster at version 6: upgrade it, and run shadowq upgrade --finish."
 
 is_row_id = re.compile(ID_PATTERN).fullmatch
 

@@ -162,7 +162,7 @@ class WorkReport(Value, frozen=True):
     may_drop: bool = False
     """With FAIL: a queue without a dead-letter queue drops the task. Otherwise it refuses, since version 6."""
     must_stay: bool = False
-    """With FAIL: such a queue refuses even if its owner has not yet heard that the cluster works at version 6."""
+    """With FAIL, only in the logs of release 0.6: such a queue refuses even before version 6."""
 
 
 REVOKED, RETRIED = "shadowq.cancelled: revoked", "shadowq.cancelled: replaced by its retry"

@@ -22,59 +22,7 @@ OLDEST_PEER = 6
 """The version of the last release: the oldest at which a cluster serves, and that a peer may speak."""
 NEWEST = 7
 
-# --- version 6 -------------------------------------------------------------------------------------------------------
-
-PACED_WRITES = 6
-"""Nodes know the message Pace."""
-PAUSED_RETENTION = 6
-"""A pause does not count against retention periods (machine/pauses.py, OutboxMessage.paused_ms)."""
-KEPT_EXPIRED = 6
-"""A queue can ask that every expired message become a dead letter (TaskRules.keeps_expired)."""
-CANCELLED_FLIGHTS = 6
-"""A cancelled task keeps its FIFO group and its place in flight until its consumer stops (tasks/completion.py)."""
-ORDERED_REPAIRS = 6
-"""An operator's act that passes over a FIFO message in flight leaves the rest of its group (Repair.job)."""
-SHORT_REPAIRS = 6
-"""An operator's act adopts only the messages that it must, and few in each entry (tasks/operator_repairs.py)."""
-PERMITTED_REDRIVES = 6
-"""A move task returns dead letters only to the queues that its starter may send to (Redrive.permitted)."""
-KEPT_FAILURES = 6
-"""A failed task is dropped only if its worker allows that (WorkReport.may_drop, Refusal.NO_DEAD_LETTER_QUEUE).
-Otherwise its retention period is renewed."""
-LONG_LEASES = 6
-"""ChangeVisibility keeps a task with a status for any time, in steps of up to 12 hours. Report keeps any message so."""
-RESTARTED_RETENTION = 6
-"""The retention period of a task's dead letter begins when the task fails (machine/dead_letters.py)."""
-RATE_PERIODS = 6
-"""A rate limit can have another period than a second (Limits.period_ms). A purge keeps the groups' rates."""
-NAMED_DUPLICATES = 6
-"""The name of a deduplicated send refers to the task that it duplicates (tasks/names.py)."""
-KEPT_COPIES = 6
-"""A refused copy goes to its subscription's dead-letter queue, with its source and reason (Recipient.refusal). A queue
-delivers its outbox before it is deleted. A copy for a missing queue goes to its source's dead-letter queue. Where there
-is none, it goes to the source's keeper (Settle.keeper)."""
-BOUND_CONSENT = 6
-"""A new queue gets what was meant for its name only if its creator may (QueueMetadata.closed_to, reply_owner)."""
-REPORTED_ENCRYPTION = 6
-"""Every node tells its managers whether it encrypts."""
-RECORDED_REVOCATIONS = 6
-"""etcd records which access keys and operators were revoked (metadata/revocations.py)."""
-KEY_LIFE_CYCLE = 6
-"""Access keys expire, and are rotated and changed (AccessKeyRecord.expires_ms)."""
-BOUNDED_ACTS = 6
-"""Every manager takes the parameter ``bound`` of an operator's act, so a step can hand one out."""
-RELAYED_ROWS = 6
-"""Queues and topics take the rows of a database's outbox (AcceptRows)."""
-HISTORY = 6
-"""Replicas note events, keep a queue's history for its own time, and undo deletes (history.py, Undo, EraseHistory)."""
-MANY_SUBSCRIPTIONS = 6
-"""A topic has more than 100 subscriptions, and its record is then compressed (QueueMetadata.compressed)."""
-PURGED_CALLS = 6
-"""After a purge, a FIFO queue still knows the retries of earlier sends (idempotency/fifo_deduplication.py)."""
-BARRED_PURGES = 6
-"""A purge is refused if a later attempt of its call has left a bar (Purge.attempt)."""
-LATECOMERS = 6
-"""A message that enters the tail when its delay ends can be found by its key (backlog/disk_tail.py)."""
+# --- version 7 -------------------------------------------------------------------------------------------------------
 
 
 class WrongReleaseError(ProtocolError):

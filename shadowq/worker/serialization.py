@@ -1,7 +1,6 @@
 """A function's arguments and result as JSON, by its annotations.
 
-Model: an argument that plain JSON cannot bring back is stored under its name with a suffix. A worker of release 0.5
-takes that for an unknown parameter, and so leaves the call to a newer one.
+Model: an argument that plain JSON cannot bring back is stored under its name with a suffix.
 Invariants: a value arrives as it was given, or whoever gives or reads it gets an error. No part of a stored value is
 dropped, unless the function declares it as removed.
 """

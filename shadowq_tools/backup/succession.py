@@ -15,10 +15,11 @@ from distribution_manager.core.metadata.revocations import Credential, name_of, 
 from shadowq.admin import routes
 from shadowq.admin.backup import BackupRecord
 from shadowq.client.admin import AdminClient, ClusterError
-from shadowq.protocol import versions
 from shadowq.protocol.commands import encode
 from shadowq_tools.backup.manifest import Manifest
 
+RECORDED_REVOCATIONS = 6
+"""Backups of this cluster version and of later ones name the credentials that were revoked."""
 RECORDS_PER_REQUEST_MAX = 50
 TAKE_OVER = "if that cluster is gone for good, run shadowq backup create --take-over once"
 
@@ -65,7 +66,7 @@ def still_valid(
     """Earlier versions record a revocation only by lacking the credential, in a later backup or in the same etcd."""
     valid, witnesses = unrevoked(backup.access, revoked), [one.access for one in later]
     newest = later[0] if later else backup
-    if backup.version < versions.RECORDED_REVOCATIONS and record and is_own(newest, catalog, record):
+    if backup.version < RECORDED_REVOCATIONS and record and is_own(newest, catalog, record):
         witnesses += [] if has_forgotten(newest, record) else [catalog.access]
     for held in map(Access.credentials, witnesses):
         valid = {key: one for key, one in valid.items() if name_of(key, held.get(key)) == name_of(key, one)}
@@ -74,9 +75,8 @@ def still_valid(
 
 def repeat_revocations(admin: AdminClient, revoked: Collection[str], catalog: Catalog) -> None:
     """An etcd that was restored from a snapshot has the credentials that were revoked since."""
-    if catalog.version >= versions.RECORDED_REVOCATIONS:
-        for some in in_requests(sorted(set(revoked).difference(catalog.access.revoked))):
-            admin.call(routes.RESTORE_ACCESS({}, encode(Access(revoked=some))))
+    for some in in_requests(sorted(set(revoked).difference(catalog.access.revoked))):
+        admin.call(routes.RESTORE_ACCESS({}, encode(Access(revoked=some))))
 
 
 def in_requests[T](items: list[T]) -> list[list[T]]:

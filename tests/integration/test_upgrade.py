@@ -140,7 +140,8 @@ def test_queues_messages_keys_and_the_log_survive_an_upgrade(
     with release.running(*REGIONS) as old:
         endpoints = old.endpoints
         before = Before(client(endpoints["here"]))
-        every_queue = release.run("keys", "create", "operator")
+        full_access = ["--full-access"] if former.cluster_version > 5 else []
+        every_queue = release.run("keys", "create", "operator", *full_access)
         one_queue = release.run("keys", "create", "billing", "--allow", "*:orders")
         logged = sends(release.run("log", "orders", "--json"))
         client(endpoints["here"]).change_message_visibility(

@@ -1,4 +1,4 @@
-"""Relays with access keys on a real cluster: rights, quotas, usage, the log, restarts, restores and the upgrade."""
+"""Relays with access keys on a real cluster: rights, quotas, usage, the log, restarts and restores."""
 
 from __future__ import annotations
 
@@ -18,8 +18,6 @@ from shadowq.worker import in_outbox
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
 from tests.backups import Place, shadowq
-from tests.drills.test_rolling_upgrade import MixedCommands
-from tests.integration.test_releases import needs_history
 from tests.outbox.processes import (
     TRAPS,
     bodies,
@@ -31,7 +29,6 @@ from tests.outbox.processes import (
     until,
     worker,
 )
-from tests.releases import load_releases
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -215,32 +212,3 @@ def test_after_a_restore_of_the_queue_the_relay_reports_the_gap_and_goes_on(clus
     with pg.session() as session:
         assert report_of(session).gaps == {"saved.fifo": 2}
     assert "it may lack up to 2 sent messages" in caplog.text
-
-
-@pytest.mark.long
-@needs_history
-def test_rows_wait_with_a_clear_error_until_the_upgrade_is_finished(pg, tmp_path):
-    (former,) = [one for one in load_releases() if one.cluster_version == 5 and one.commit][-1:]
-    commands = MixedCommands(former, tmp_path / "tree")
-    pg.send("waiting", "early")
-
-    def check_refusal():
-        for protocol in ("grpc", "sqs"):
-            pg.sql("UPDATE shadowq_outbox SET error = NULL")
-            relay_now(pg.database, sender(cluster, protocol=protocol))
-            ((_, error),) = pg.waiting()
-            assert "needs a cluster at version 6: upgrade it, and run shadowq upgrade --finish" in error
-
-    with LocalCluster(tmp_path / "data", regions=["one"], port=0, streams=True, commands=commands) as cluster:
-        with aws(cluster, "sqs") as sqs:
-            sqs.create_queue(QueueName="waiting")
-        check_refusal()
-        commands.all_new = True
-        for name in ("node-one", "manager-one"):
-            cluster.restart(name)
-        check_refusal()
-        until(lambda: not cluster.admin.upgrade_state()["obstacles"])
-        cluster.admin.finish_upgrade()
-        until(lambda: relay_now(pg.database, sender(cluster)))
-        with aws(cluster, "sqs") as sqs:
-            assert bodies(take_all(sqs, "waiting")) == ["early"]

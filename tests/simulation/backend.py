@@ -138,7 +138,7 @@ class Backend:
 
         def changed(status: str, value: Any) -> None:
             if status == "ok":
-                self._submit(value, op, configure_commands(value, self.process.core.env.version)[value.home], 0, answer)
+                self._submit(value, op, configure_commands(value)[value.home], 0, answer)
             else:
                 answer(status, None)
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import msgspec
 
+from shadowq.protocol.versions import OLDEST_PEER
 from tests.simulation.plan import Plan
 
 FOLDER = Path(__file__).parent / "kept_failures"
@@ -29,7 +30,11 @@ def names() -> list[str]:
 
 
 def load(name: str) -> KeptFailure:
-    return msgspec.convert(json.loads((FOLDER / f"{name}.json").read_text("utf-8")), KeptFailure)
+    """A plan that began with an upgrade begins at the last release's version, whichever that was when it was kept."""
+    failure = msgspec.convert(json.loads((FOLDER / f"{name}.json").read_text("utf-8")), KeptFailure)
+    if failure.plan is not None and failure.plan.version < OLDEST_PEER:
+        failure.plan = msgspec.structs.replace(failure.plan, version=OLDEST_PEER)
+    return failure
 
 
 def keep(failure: KeptFailure) -> str:

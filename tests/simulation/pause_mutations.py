@@ -10,7 +10,7 @@ PAUSE_MUTATIONS = (
     Mutation(
         "pause: it counts against the retention period",
         f"{NODE}/machine/commands/settings_and_upgrade.py",
-        "if state.version >= versions.PAUSED_RETENTION:",
+        "if state.version >= log_versions.PAUSED_RETENTION:",
         "if False:",
         "pauses",
     ),
@@ -24,8 +24,8 @@ PAUSE_MUTATIONS = (
     Mutation(
         "pause: older settings replace it",
         _ATTRIBUTES,
-        "cluster_version), record_for_log(metadata, shard))",
-        "cluster_version))",
+        "shard), record_for_log(metadata, shard))",
+        "shard))",
         "pauses",
     ),
     Mutation(

@@ -122,7 +122,7 @@ def _change(backend: Backend, name: str, op: Op, changes: dict[str, str | None],
         )
 
     def in_logs(after: QueueMetadata) -> None:
-        commands, done = configure_commands(after, process.core.env.version), []
+        commands, done = configure_commands(after), []
 
         def configured(_: Any) -> None:
             done.append(True)

@@ -1,4 +1,4 @@
-"""Scripts for rules of version 5 whose effect few seeds show. The audit of the profile ``tasks`` judges them."""
+"""Scripts for rules of tasks whose effect few seeds show. The audit of the profile ``tasks`` judges them."""
 
 from __future__ import annotations
 
@@ -23,6 +23,7 @@ from shadowq.protocol.commands import (
 )
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX, Course, TaskOptions, TaskRules, WorkReport
+from shadowq.protocol.versions import NEWEST
 from tests.simulation.cli import run_seed
 from tests.simulation.history import History
 from tests.simulation.tasks.audit import Audit
@@ -53,7 +54,7 @@ class AuditedShard:
         self.dead_letters: dict[str, OutboxMessage] = {}
         """By their bodies."""
         self.notices: list[OutboxMessage] = []
-        self.do(commands.Upgrade(5))
+        self.do(commands.Upgrade(NEWEST))
         self.do(commands.Configure(self.settings))
 
     def do(self, command: Command, after_hours: int = 0) -> Any:
@@ -93,7 +94,7 @@ class AuditedShard:
         self.now_ms += after_hours * HOUR_MS + 1
         one, began_ms = self.dead_letters.pop(body), self.now_ms - began_hours_ago * HOUR_MS
         steps = (
-            commands.Upgrade(5),
+            commands.Upgrade(NEWEST),
             commands.Configure(Settings(1, retention_ms=14 * 24 * HOUR_MS)),
             commands.Accept("queue/0", [replace(one, source="queue")]),
             commands.Redrive("task", 1, "", 0, began_ms),
@@ -130,7 +131,6 @@ def test_which_retries_renew_a_retention_period(max_receive_count: int, report: 
 @pytest.mark.parametrize(("failed_hours", "checked_hours"), [(15, 14), (15, 21), (5, 16)])
 def test_a_failure_that_is_refused_renews_a_retention_period(failed_hours: int, checked_hours: int) -> None:
     shard = AuditedShard()
-    shard.do(commands.Upgrade(6))
     shard.do(commands.Configure(replace(shard.settings, version=2, dead_letter_queue="", max_receive_count=0)))
     shard.submit("task")
     shard.do(Report([(*shard.receive(failed_hours), WorkReport(Course.FAIL))]))

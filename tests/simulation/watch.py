@@ -469,7 +469,7 @@ class WatchedMachine(Machine):
     def _keeps_all(self, entry: Entry) -> bool:
         """Whether the queue is paused, and the entry asks for no message's end. Tasks have their ledger."""
         pause = self.settings.pause
-        if pause is None or pause.until_unix_ms <= entry.unix_ms or self.version < 6 or self._base.task_mode:
+        if pause is None or pause.until_unix_ms <= entry.unix_ms or self._base.task_mode:
             return False
         return all(isinstance(one.command, Send | Accept | Receive | Tick) for one in entry.operations)
 

@@ -1,7 +1,7 @@
 """``/admin/history``: shows since when a queue's history is complete, sets its period, and erases it."""
 
 from distribution_manager.admin.handlers import Handlers
-from distribution_manager.admin.operation_log.log_api import LOG_ERRORS, author, require_version
+from distribution_manager.admin.operation_log.log_api import LOG_ERRORS, author
 from distribution_manager.admin.operation_log.log_reader import horizon_ms
 from distribution_manager.admin.route_dispatch import Call, handles
 from distribution_manager.core.etcd.records import QueueMetadata
@@ -28,7 +28,6 @@ class HistoryApi(Handlers):
     @handles(routes.ERASE_HISTORY, LOG_ERRORS)
     async def _erase(self, call: Call[QueueQuery]) -> QueueHistory:
         queue = self._known_queue(call.query["queue"])
-        require_version(self._queues)
         await together(self._queues.execute(queue, shard, EraseHistory(), author()) for shard in queue.shard_keys)
         return await self._history(queue)
 

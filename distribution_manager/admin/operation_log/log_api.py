@@ -18,14 +18,12 @@ from distribution_manager.admin.handlers import Handlers
 from distribution_manager.admin.operation_log.log_reader import IncompleteError, LogError, LogReader, MistakeError
 from distribution_manager.admin.operation_log.log_records import MessageHistory, records
 from distribution_manager.admin.operator_auth import CALLER
-from distribution_manager.admin.route_dispatch import Call, Errors, RefusalError, handles
+from distribution_manager.admin.route_dispatch import Call, Errors, handles
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.queue_config.history_attributes import history_ms
-from distribution_manager.service.queue_service import QueueService
 from distribution_manager.service.shard_calls import named_shard
 from shadowq.admin import routes
 from shadowq.admin.log import ACCEPT_GAPS, Line, LogLine, LogQuery, LogRange
-from shadowq.protocol import versions
 from shadowq.protocol.browsing import Filter
 from shadowq.protocol.errors import RejectedError
 
@@ -93,11 +91,6 @@ async def locate(reader: LogReader, queue: str, query: LogRange) -> Range:
         gap_until_ms=horizon_ms * has_gap,
         since_ms=since_ms,
     )
-
-
-def require_version(queues: QueueService) -> None:
-    if not queues.supports(versions.HISTORY):
-        raise RefusalError(409, "that needs a cluster at version 6: run shadowq upgrade --finish")
 
 
 def author() -> Principal:

@@ -20,7 +20,6 @@ from distribution_manager.admin.operation_log.log_api import (
     filter_in,
     lines,
     numbers_in,
-    require_version,
 )
 from distribution_manager.admin.operation_log.log_reader import (
     CLOCKS_APART_MS_MAX,
@@ -71,7 +70,6 @@ class TraceApi(Handlers):
             raise MistakeError("give a message's id, an attribute, or text of its body")
         if identity is None and not bodies:
             raise MistakeError("a search for text or attributes needs bodies=1, and so the role read")
-        require_version(self._queues)
         known = self._core.directory.queues.values()
         queues = [self._known_queue(query["queue"])] if query.get("queue") else list(known)
         if query.get("queue"):

@@ -22,7 +22,6 @@ from distribution_manager.admin.operation_log.log_api import (
     filter_in,
     lines,
     numbers_in,
-    require_version,
 )
 from distribution_manager.admin.operation_log.log_reader import (
     CLOCKS_APART_MS_MAX,
@@ -49,7 +48,6 @@ class UndoApi(Handlers):
         query = call.query
         refuse_topic(query["queue"])
         queue, numbers = self._known_queue(query["queue"]), numbers_in(query, "since_ms", "until_ms", "rate")
-        require_version(self._queues)
         require_history(queue)
         since_ms, until_ms, rate = numbers
         until_ms = min(until_ms or self._queues.unix_ms, self._queues.unix_ms)

@@ -32,7 +32,6 @@ from shadowq.admin.messages import (
     SentMessage,
 )
 from shadowq.admin.queues import QueueContents, QueueQuery
-from shadowq.protocol import versions
 from shadowq.protocol.browsing import Cursor, Filter, Found
 from shadowq.protocol.commands import Content
 from shadowq.protocol.errors import InvalidMessageError, ProtocolError
@@ -107,7 +106,7 @@ class MessagesApi(Handlers):
         job = replace(job, ends=ends, most=query.get("most", job.most))
         step = await self._browser.act(queue, job, _start(query))
         answer = cast("ActStep", msgspec.structs.asdict(step) | {"cursor": _cursor_text(step)})
-        if step.cursor and step.cursor.ends and self._queues.supports(versions.BOUNDED_ACTS):
+        if step.cursor and step.cursor.ends:
             answer["bound"] = bound_of(queue, step.cursor.ends)
         return answer
 

@@ -261,7 +261,7 @@ class NodeRecord(StoredRecord, frozen=True):
     address: str
     incarnation: str
     encrypts: bool | None = None
-    """Whether it had a key when it last registered. None: its release did not say."""
+    """Whether it had a key when it last registered. None: that was with release 0.5 or an earlier one."""
 
 
 class LinkStats(StoredRecord, frozen=True, gc=False):

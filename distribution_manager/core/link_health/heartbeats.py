@@ -24,7 +24,6 @@ from distribution_manager.core.manager_messages import ManagerMessage, ManagerPi
 from distribution_manager.core.process_load import ProcessLoad
 from distribution_manager.core.quorum import quorum
 from distribution_manager.core.timers import Timers, on_beat
-from shadowq.protocol import versions
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, PULSE_INTERVAL_MS, SILENCE_BOUND_MS, STALLED_MS
 from shadowq.protocol.node_messages import Echo, Pace, Pulse
 
@@ -113,7 +112,7 @@ class Heartbeats:
         for node, link in links.nodes.items():
             bound_ms = patience_ms + link.round_trip.least_ms - overdue[node] - excess_ms * (node in late)
             self._pulse_node(node, max(0, bound_ms))
-            if pace_ms and link.welcome.newest >= versions.PACED_WRITES:
+            if pace_ms:
                 self._to_node(node, Pace(pace_ms))
         self._skips_managers = self._quick and not self._skips_managers
         for manager, other in links.managers.items():

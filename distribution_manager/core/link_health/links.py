@@ -43,7 +43,7 @@ class Links:
         self.manager_probes: dict[str, LinkProbe] = defaultdict(LinkProbe)
         self.reports: dict[str, tuple[int, LinkReport]] = {}
         """By manager, this one too: a process id, and its newest report."""
-        self.encrypts: dict[str, bool | None] = {}
+        self.encrypts: dict[str, bool] = {}
         """What each node has said in its last Welcome. It outlives the link."""
         self.stall_ms = 0
         """The length of this process's pauses, while it is paused most of the time."""

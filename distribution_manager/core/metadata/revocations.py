@@ -8,7 +8,6 @@ Invariant: a credential is removed in the transaction that records its revocatio
 from distribution_manager.core.etcd.records import AccessKeyRecord, OperatorRecord, encode_record, token_digest
 from distribution_manager.core.etcd.transactions import ABSENT, Compare, Put, Remove, Transaction
 from distribution_manager.core.metadata.etcd_cache import Directory
-from shadowq.protocol import versions
 
 Credential = AccessKeyRecord | OperatorRecord
 PREFIX = "revoked/"
@@ -42,9 +41,7 @@ def add(key: str, credential: Credential, *, is_restored: bool = False) -> Trans
     return Transaction([Compare(one, ABSENT) for one in absent], [Put(key, encode_record(credential))], [key])
 
 
-def revoke(directory: Directory, key: str, version: int, *, with_later_records: bool = False) -> Transaction:
-    if version < versions.RECORDED_REVOCATIONS:
-        return Transaction([], [Remove(key)])
+def revoke(directory: Directory, key: str, *, with_later_records: bool = False) -> Transaction:
     record = PREFIX + (_name_of_all if with_later_records else name_of)(key, directory.credential(key))
     return Transaction([], [Remove(key), Put(record, b"{}")], [record])
 

@@ -72,7 +72,7 @@ class Topology:
         if not asked_encryption(queue.attributes) or not any(map(said, directory.nodes)):
             return False
         records = filter(None, map(directory.shards.get, queue.shard_keys))
-        return not any(said(node) is False for record, _ in records for node in record.followers)
+        return all(said(node) for record, _ in records for node in record.followers)
 
     def refresh(self) -> None:
         """Latencies are computed once and stay the same until this is called. To be called at every tick."""
@@ -128,11 +128,8 @@ def forbidden(env: Environment, queue: QueueMetadata, nodes: Iterable[str]) -> l
 
 
 def _is_keyless(env: Environment, node: str) -> bool:
-    """A node whose release does not say whether it encrypts counts as being like the others.
-
-    Where no node encrypts, no queue reports encryption. A queue that once asked for it must still be repaired there.
-    """
-    return env.encrypts(node) is False and any(map(env.encrypts, env.directory.nodes))
+    """Where no node encrypts, no queue reports encryption. One that once asked for it must still be repaired there."""
+    return not env.encrypts(node) and any(map(env.encrypts, env.directory.nodes))
 
 
 def _links_of(

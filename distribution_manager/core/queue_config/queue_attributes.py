@@ -57,7 +57,6 @@ from distribution_manager.core.queue_config.task_attributes import (
     with_task_settings,
 )
 from distribution_manager.core.queue_config.topic_attributes import decode_subscription, subscriptions_of
-from shadowq.protocol import versions
 from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq.protocol.commands import Configure, Settings, ShardKey
 from shadowq.protocol.dead_letter_queues import regions_in
@@ -168,7 +167,7 @@ def _can_be_read(name: str, text: str) -> bool:
             _ = decode_subscription(text).is_live
             return True
         archive_start_ms({name: text}, 0, 0)
-        with_task_settings(Settings(), {name: text}, versions.NEWEST)
+        with_task_settings(Settings(), {name: text})
         for schedule in schedules_of({name: text}).values():
             schedule.message(name, 0, fifo=False)
     except (ValueError, *DECODING_ERRORS):
@@ -227,7 +226,7 @@ def differing_attribute(
     return None
 
 
-def settings_of(metadata: QueueMetadata, shard: ShardKey = "", cluster_version: int = versions.NEWEST) -> Settings:
+def settings_of(metadata: QueueMetadata, shard: ShardKey = "") -> Settings:
     """The settings of a shard's state machine; by default, of the home shard's. Each schedule runs in one shard."""
     attributes = effective(metadata)
     redrive = redrive_policy(attributes.get("RedrivePolicy", ""))
@@ -249,7 +248,7 @@ def settings_of(metadata: QueueMetadata, shard: ShardKey = "", cluster_version: 
         history_ms=history_ms(attributes),
         held_targets=tuple(one.queue for one in subscriptions_of(attributes) if one.holds_live_copies),
     )
-    settings = with_task_settings(settings, metadata.attributes, cluster_version)
+    settings = with_task_settings(settings, metadata.attributes)
     if not settings.schedules:
         return settings
     here = tuple(
@@ -260,13 +259,13 @@ def settings_of(metadata: QueueMetadata, shard: ShardKey = "", cluster_version: 
     return msgspec.structs.replace(settings, schedules=here)
 
 
-def configure_commands(metadata: QueueMetadata, cluster_version: int) -> dict[ShardKey, Configure]:
+def configure_commands(metadata: QueueMetadata) -> dict[ShardKey, Configure]:
     """Returns the command that puts a change in force, for each shard that may hold messages.
 
     It has the queue's record, so that older settings cannot undo it: see "Pauses" in docs/design/replication.md.
     """
     return {
-        shard: Configure(settings_of(metadata, shard, cluster_version), record_for_log(metadata, shard))
+        shard: Configure(settings_of(metadata, shard), record_for_log(metadata, shard))
         for shard in metadata.live_shards
     }
 

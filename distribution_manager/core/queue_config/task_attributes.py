@@ -14,7 +14,6 @@ from distribution_manager.core.queue_config.schedule_attributes import (
     SCHEDULE_PREFIX,
     running_schedules,
 )
-from shadowq.protocol import versions
 from shadowq.protocol.commands import Settings
 from shadowq.protocol.limits import IN_FLIGHT_MAX_STANDARD, RETENTION_SECONDS_MAX
 from shadowq.protocol.rates import has_period, rate_of
@@ -61,20 +60,20 @@ def is_task_attribute(name: str) -> bool:
     return name in TASK_ATTRIBUTES or name.startswith(SCHEDULE_PREFIX)
 
 
-def with_task_settings(settings: Settings, attributes: Mapping[str, str], cluster_version: int) -> Settings:
+def with_task_settings(settings: Settings, attributes: Mapping[str, str]) -> Settings:
     """Raises ValueError or msgspec.MsgspecError for attributes that were not validated."""
     if not any(map(is_task_attribute, attributes)):
         return settings
     return replace(
         settings,
-        rules=_rules_of(attributes, cluster_version),
+        rules=_rules_of(attributes),
         subscribers=subscribers_of(attributes.get(COPY_TO, "")),
         keeps_originals=attributes.get(KEEP_ORIGINALS) != "false" or COPY_TO not in attributes,
         schedules=tuple(running_schedules(attributes)),
     )
 
 
-def _rules_of(attributes: Mapping[str, str], cluster_version: int) -> TaskRules:
+def _rules_of(attributes: Mapping[str, str]) -> TaskRules:
     def number(name: str) -> int:
         return int(attributes.get(name, 0))
 
@@ -93,8 +92,7 @@ def _rules_of(attributes: Mapping[str, str], cluster_version: int) -> TaskRules:
         status_ms=1000 * number(STATUS_RETENTION),
         on_deadline=Action(attributes.get("OnDeadline", NO_RULES.on_deadline)),
         on_failed_dependency=Action(attributes.get("OnFailedDependency", NO_RULES.on_failed_dependency)),
-        keeps_expired=attributes.get("OnDeadline") == Action.DEAD_LETTER.value
-        and cluster_version >= versions.KEPT_EXPIRED,
+        keeps_expired=attributes.get("OnDeadline") == Action.DEAD_LETTER.value,
     )
 
 

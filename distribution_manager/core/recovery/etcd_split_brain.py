@@ -196,7 +196,7 @@ class EtcdSplit:
         for key, created_ms in revocations.items():
             if directory.is_revoked_with(key, created_ms) and key not in self._removing:
                 self._removing.add(key)
-                changes = revoke(directory, key, self._env.version).changes
+                changes = revoke(directory, key).changes
                 removal = Transaction([Compare(key, directory.revision(key))], changes)
                 self._env.transact(removal, partial(removed, key))
 

@@ -22,7 +22,7 @@ class LoggedConfiguration:
         self._logged_queue_version = queue_version
         self.version = env.version
         """The version by whose rules the next entry is applied."""
-        self.settings = settings_of(metadata, shard, self.version)
+        self.settings = settings_of(metadata, shard)
         self.schedule_runs = ScheduleRuns(sequencer, metadata) if self.settings.schedules else None
 
     def open(self, metadata: QueueMetadata) -> None:
@@ -43,7 +43,7 @@ class LoggedConfiguration:
             env.flush_soon(shard)
         if self.is_outdated:
             return
-        settings, queue = settings_of(metadata, shard, self.version), self._queue_to_log(metadata)
+        settings, queue = settings_of(metadata, shard), self._queue_to_log(metadata)
         if settings != self.settings or queue.version:
             self.settings = settings
             self.schedule_runs = ScheduleRuns(self._sequencer, metadata) if settings.schedules else None

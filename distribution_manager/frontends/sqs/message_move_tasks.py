@@ -31,7 +31,6 @@ from distribution_manager.frontends.sqs.request_parameters import check_range
 from distribution_manager.service.attribute_validation import is_queue_arn
 from distribution_manager.service.errors import NoSuchRedriveError, RedriveRunningError
 from distribution_manager.service.task_checks import why_stranded
-from shadowq.protocol import versions
 from shadowq.protocol.answers import decode_json
 from shadowq.protocol.errors import ProtocolError
 
@@ -142,7 +141,7 @@ async def _queue(call: Call, arn: str | None, parameter: str, action: str = "") 
 
 def _permitted(call: Call, sources: list[QueueMetadata]) -> tuple[str, ...] | None:
     """The queues to which the caller may return dead letters; None for all. These may come from former sources, too."""
-    if not call.queues.access.enforced or not call.queues.supports(versions.PERMITTED_REDRIVES):
+    if not call.queues.access.enforced:
         return None
     queues, others = call.queues.list_queues(), list[str]()
     for queue in queues:

@@ -6,7 +6,7 @@
     AttributeNames  Status.<reference>        GetQueueAttributes tells a message's status
 
 A reference is a message id, a name, or a name, a space and a group id.
-Invariant: ``fail:`` never drops a message. A queue without a RedrivePolicy refuses it, as do managers of version 5.
+Invariant: ``fail:`` never drops a message. A queue without a RedrivePolicy refuses it.
 """
 
 import re
@@ -18,7 +18,6 @@ from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.frontends.sqs.call import Call
 from distribution_manager.frontends.sqs.errors import invalid_parameter
 from distribution_manager.service.results import Message, RefusalReason
-from shadowq.protocol import versions
 from shadowq.protocol.message_rules import unpack_attributes
 from shadowq.protocol.tasks import FAIL_PREFIX, Course, WorkReport
 from shadowq.v1 import ERROR_BYTES_MAX, TRACEBACK_BYTES_MAX
@@ -59,19 +58,13 @@ async def delete_or_cancel(call: Call, queue: QueueMetadata, handles: list[str])
 async def _fail(call: Call, queue: QueueMetadata, handles: list[str]) -> list[RefusalReason | None]:
     if not all(handle.startswith(FAIL_PREFIX) for handle in handles):
         raise invalid_parameter(f"In one batch, all receipt handles begin with {FAIL_PREFIX} or none does.")
-    may_ask = call.queues.supports(versions.KEPT_FAILURES)  # The shard's own refusal renews the task's retention.
-    if not (may_ask or queue.attributes.get("RedrivePolicy")):
-        raise invalid_parameter(f"Queue {queue.name} has no dead-letter queue. Set its RedrivePolicy.")
     receipts, texts = split_texts([handle.removeprefix(FAIL_PREFIX) for handle in handles])
     try:
         failures = [msgspec.json.decode(text, type=_Failure) for text in texts or [""]]
     except msgspec.DecodeError, UnicodeError:
         raise invalid_parameter(f'Write {FAIL_PREFIX}HANDLE#{{"error": TEXT, "traceback": TEXT}}.') from None
     fitting = [(fitted(one.error, ERROR_BYTES_MAX), fitted(one.traceback, TRACEBACK_BYTES_MAX)) for one in failures]
-    reports = [
-        WorkReport(Course.FAIL, text="failed", error=error, traceback=traceback, must_stay=may_ask)
-        for error, traceback in fitting
-    ]
+    reports = [WorkReport(Course.FAIL, text="failed", error=error, traceback=traceback) for error, traceback in fitting]
     call.consumer(queue).count()
     return await call.queues.report(queue, receipts, reports, call.principal)
 

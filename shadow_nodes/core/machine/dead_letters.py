@@ -12,7 +12,6 @@ from shadow_nodes.core.machine.backlog.message import Message
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import failures
 from shadow_nodes.core.machine.tasks.task_index import Task
-from shadowq.protocol import versions
 from shadowq.protocol.commands import OutboxMessage, Receive
 from shadowq.protocol.tasks import Phase
 
@@ -54,6 +53,6 @@ def put_task(state: State, task: Task, reason: str) -> None:
 
 def _put(state: State, dead_letter: OutboxMessage, *, is_task: bool = False) -> None:
     """In a queue that ``keeps_expired``, as those of workers do, every message counts as a task."""
-    if (is_task or state.keeps_expired) and state.version >= versions.RESTARTED_RETENTION:
+    if (is_task or state.keeps_expired) and state.version >= log_versions.RESTARTED_RETENTION:
         dead_letter = replace(dead_letter, paused_ms=state.now_ms - dead_letter.sent_ms)
     state.outbox.put(dead_letter, state.settings.fifo)

@@ -10,7 +10,6 @@ from msgspec.structs import astuple, replace
 from shadow_nodes.core.machine import log_versions
 from shadow_nodes.core.machine.backlog.message import Message
 from shadow_nodes.core.machine.state import State
-from shadowq.protocol import versions
 from shadowq.protocol.attribute_filters import has_attributes
 from shadowq.protocol.commands import Content, Heading, OutboxMessage, Published, Recipient, Settle
 from shadowq.protocol.damage import is_lost
@@ -54,7 +53,7 @@ def keep_undeliverable(state: State, copy: OutboxMessage, settle: Settle) -> Non
     A notice has a result, which is not meant for the readers of dead letters. So it goes to the keeper at once.
     """
     instead = ""
-    if state.version >= versions.KEPT_COPIES:
+    if state.version >= log_versions.KEPT_COPIES:
         instead = settle.instead if settle.instead and copy.recipients and not copy.reason else settle.keeper
     if copy.copy and not copy.recipients:
         copy = replace(copy, target="", owner="", recipients=(Recipient(copy.target),))
@@ -65,7 +64,7 @@ def keep_undeliverable(state: State, copy: OutboxMessage, settle: Settle) -> Non
 
 def pass_to_fallback(state: State, copy: OutboxMessage, recipient: Recipient) -> None:
     """The dead letter is a message of its own, because several subscriptions may have the same fallback."""
-    if (state.version >= versions.KEPT_COPIES or recipient.refusal) and not copy.reason:
+    if (state.version >= log_versions.KEPT_COPIES or recipient.refusal) and not copy.reason:
         copy = replace(copy, source=recipient.queue, reason=recipient.refusal or NO_SUBSCRIBER)
     state.outbox.put_again(copy, fifo=False, recipients=(Recipient(recipient.fallback, recipient.subscription),))
 

@@ -1,4 +1,4 @@
-"""The versions 2 to 5, at which the rules for applying a log changed.
+"""The versions 2 to 6, at which the rules for applying a log changed.
 
 Model: logs and backups are replayed under the rules of their time, and each new shard begins at version 1. Its owner
 raises it with an Upgrade entry before any other command. The features of the newest version, which managers know too,
@@ -88,3 +88,41 @@ OUTBOX_LANES = 5
 """Each target of an outbox has a lane of its own, and all copies of a message share one row (machine/outbox.py)."""
 TOPICS = 5
 """There are topics (topics.py, Publish), and grants for them."""
+
+# --- version 6 -------------------------------------------------------------------------------------------------------
+
+PAUSED_RETENTION = 6
+"""A pause does not count against retention periods (machine/pauses.py, OutboxMessage.paused_ms)."""
+KEPT_EXPIRED = 6
+"""A queue can ask that every expired message become a dead letter (TaskRules.keeps_expired)."""
+CANCELLED_FLIGHTS = 6
+"""A cancelled task keeps its FIFO group and its place in flight until its consumer stops (tasks/completion.py)."""
+ORDERED_REPAIRS = 6
+"""An operator's act that passes over a FIFO message in flight leaves the rest of its group (Repair.job)."""
+SHORT_REPAIRS = 6
+"""An operator's act adopts only the messages that it must, and few in each entry (tasks/operator_repairs.py)."""
+KEPT_FAILURES = 6
+"""A failed task is dropped only if its worker allows that (WorkReport.may_drop, Refusal.NO_DEAD_LETTER_QUEUE).
+Otherwise its retention period is renewed."""
+LONG_LEASES = 6
+"""ChangeVisibility keeps a task with a status for any time, in steps of up to 12 hours. Report keeps any message so."""
+RESTARTED_RETENTION = 6
+"""The retention period of a task's dead letter begins when the task fails (machine/dead_letters.py)."""
+RATE_PERIODS = 6
+"""A rate limit can have another period than a second (Limits.period_ms). A purge keeps the groups' rates."""
+NAMED_DUPLICATES = 6
+"""The name of a deduplicated send refers to the task that it duplicates (tasks/names.py)."""
+KEPT_COPIES = 6
+"""A refused copy goes to its subscription's dead-letter queue, with its source and reason (Recipient.refusal). A queue
+delivers its outbox before it is deleted. A copy for a missing queue goes to its source's dead-letter queue. Where there
+is none, it goes to the source's keeper (Settle.keeper)."""
+RELAYED_ROWS = 6
+"""Queues and topics take the rows of a database's outbox (AcceptRows)."""
+HISTORY = 6
+"""Replicas note events, keep a queue's history for its own time, and undo deletes (history.py, Undo, EraseHistory)."""
+PURGED_CALLS = 6
+"""After a purge, a FIFO queue still knows the retries of earlier sends (idempotency/fifo_deduplication.py)."""
+BARRED_PURGES = 6
+"""A purge is refused if a later attempt of its call has left a bar (Purge.attempt)."""
+LATECOMERS = 6
+"""A message that enters the tail when its delay ends can be found by its key (backlog/disk_tail.py)."""

@@ -48,7 +48,6 @@ from shadow_nodes.core.machine.tasks import (
     worker_reports,
 )
 from shadow_nodes.core.store_interface import Row, RowChanges
-from shadowq.protocol import versions
 from shadowq.protocol.browsing import Browse, Browsed
 from shadowq.protocol.commands import (
     NO_END,
@@ -225,7 +224,7 @@ class Machine:
             self._note(entry, [(Fate.ARRIVED, key, (entry.sessions[0].id, send.counter, 0), "")])
             return [None]
         state = self._state
-        if entry.now_ms >= self._oldest_until_ms and state.version >= versions.HISTORY:
+        if entry.now_ms >= self._oldest_until_ms and state.version >= log_versions.HISTORY:
             self._oldest_ms, self._oldest_until_ms = self.oldest_unix_ms, entry.now_ms + OLDEST_KNOWN_MS
         self._eventful_ms, state.table.events, state.outbox.events = self.eventful_unix_ms, [], []
         results = self._apply_alone(entry, wants_results)
@@ -235,7 +234,7 @@ class Machine:
         return results
 
     def _note(self, entry: Entry, events: list[Event]) -> None:
-        has_history = self._base.version >= versions.HISTORY
+        has_history = self._base.version >= log_versions.HISTORY
         self.happened = Happened(events, self._oldest_ms, self._eventful_ms) if has_history else None
         if events:
             self._eventful_ms = entry.now_ms + entry.unix_offset_ms
@@ -349,14 +348,14 @@ class Machine:
             case Export():
                 return _SEALED if state.sealed else bridging.export(state, command)
             case AcceptRows():
-                if state.sealed or state.version < versions.RELAYED_ROWS:
+                if state.sealed or state.version < log_versions.RELAYED_ROWS:
                     return _SEALED if state.sealed else Refused(Refusal.NOT_UPGRADED)
                 if any(one.heading for one in command.messages) and command.topic_version < state.queue.version:
                     return Outdated(state.queue.value)
                 reached, outcomes = relayed_rows.accept_rows(state, command)
                 self.extra_outcomes.append((command, outcomes))
                 return reached
-            case Undo() | EraseHistory() if state.sealed or state.version < versions.HISTORY:
+            case Undo() | EraseHistory() if state.sealed or state.version < log_versions.HISTORY:
                 return _SEALED if state.sealed else Refused(Refusal.NOT_UPGRADED)
             case Undo():
                 if size_limits.is_reached(state):
@@ -395,7 +394,7 @@ class Machine:
                 if state.sealed or not sending.recur(state, command, session, counter):
                     self.extra_outcomes.append((command, _REPEATED))
             case Purge():
-                if state.version >= versions.BARRED_PURGES and retries.is_change_barred(state, command):
+                if state.version >= log_versions.BARRED_PURGES and retries.is_change_barred(state, command):
                     return Refused(Refusal.RETRIED)
                 retries.once(state, command.call, lambda: retention_and_purge.purge_but_keep_rates(state))
             case Configure():
@@ -411,7 +410,7 @@ class Machine:
             case Open() | Note():
                 settings_and_upgrade.note_replica_set(state, command.replica_set, session)
             case Upgrade():
-                if state.version < versions.HISTORY <= command.version and self.applied != LOG_START:
+                if state.version < log_versions.HISTORY <= command.version and self.applied != LOG_START:
                     state.table.events.append((Fate.BEGUN, 0, NO_IDENTITY, ""))
                 self.upgraded |= command.version > state.version and self.applied != LOG_START
                 settings_and_upgrade.upgrade(state, command)

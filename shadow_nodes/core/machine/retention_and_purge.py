@@ -8,7 +8,6 @@ from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import enqueue, priority_order
 from shadow_nodes.core.machine.tasks.fairness_and_rate_limits import ConsumerLoad
 from shadow_nodes.core.machine.tasks.task_index import Group
-from shadowq.protocol import versions
 from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX
 
 PURGE_KEPT_RATES_MAX = 10_000
@@ -61,7 +60,7 @@ def guard_expired(state: State) -> bool:
 def purge_but_keep_rates(state: State) -> None:
     """Since version 6, a group's recent receives still count against its limit after a purge."""
     kept = []
-    if state.task_mode and state.version >= versions.RATE_PERIODS:
+    if state.task_mode and state.version >= log_versions.RATE_PERIODS:
         for (_, group_id), _ in islice(state.index.group_timers.items(), PURGE_KEPT_RATES_MAX):
             kept.append(Group(group_id, ConsumerLoad(recent=state.index.groups[group_id].load.recent)))
     purge(state)
@@ -86,5 +85,5 @@ def purge(state: State) -> None:
 
 def forget_purged(state: State) -> None:
     """Since version 2 there are no deduplication ids of purged messages. Version 6 keeps them for retries."""
-    if log_versions.SQS_DEDUPLICATION <= state.version < versions.PURGED_CALLS:
+    if log_versions.SQS_DEDUPLICATION <= state.version < log_versions.PURGED_CALLS:
         state.duplicates.forget_below(state.table.purged_below)

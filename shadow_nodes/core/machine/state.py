@@ -329,7 +329,7 @@ class State:
 
     @property
     def keeps_expired(self) -> bool:
-        return self.settings.rules.keeps_expired and self.version >= versions.KEPT_EXPIRED
+        return self.settings.rules.keeps_expired and self.version >= log_versions.KEPT_EXPIRED
 
     @property
     def horizon_ms(self) -> int:
@@ -351,7 +351,7 @@ class State:
 
     def paused_ms(self, since_ms: int, sent_ms: int) -> int:
         """See OutboxMessage. A dead letter's period began later than it was sent, by the pauses of earlier queues."""
-        if self.version < versions.PAUSED_RETENTION:
+        if self.version < log_versions.PAUSED_RETENTION:
             return 0
         return max(0, since_ms - sent_ms) + pauses.paused_ms(self.pauses, since_ms, self.now_ms)
 

@@ -197,7 +197,7 @@ def run_list(options: argparse.Namespace) -> int:
     """Shows all keys that can be read. If one cannot, names it on standard error and fails."""
     found = admin_client(options).access_keys()
     print_result(options, found["keys"], "\n".join(map(_line, found["keys"])) or "there are no access keys")
-    if found.get("checked") is False and not options.json:
+    if not found["checked"] and not options.json:
         notify("this manager has no --require-auth, so it accepts any key, even an expired or revoked one")
     for reason in found["unreadable"]:
         fail(f"{reason}: correct it with etcdctl, or revoke the key and create another")
@@ -216,9 +216,9 @@ def _line(key: KeyRow) -> str:
     times = [key["created"]]
     if "last_used" in key:
         times.append(f"last used {key['last_used']}" if key["last_used"] else "no use recorded")
-    if key.get("expires"):
+    if key["expires"]:
         times.append(f"{'EXPIRED' if key['expired'] else 'expires'} {key['expires']}")
-    if key.get("successor"):
+    if key["successor"]:
         times.append(f"replaced by {key['successor']}")
     return f"{key['access_key_id']}  {key['user']:<20} {'  '.join(times)}  {grants or 'nothing'}{account}{encrypted}"
 

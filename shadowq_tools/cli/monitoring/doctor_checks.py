@@ -360,7 +360,7 @@ def _replicas(look: Look) -> Iterator[Finding]:
 def _forbidden_regions(look: Look) -> Iterator[Finding]:
     held = defaultdict(list)
     for queue in look.status["queues"]:
-        for node in queue.get("forbidden_nodes", ()):
+        for node in queue["forbidden_nodes"]:
             held[node].append(queue["name"])
     for node, queues in held.items():
         remedy = (
@@ -462,7 +462,7 @@ def _full_queues(look: Look) -> Iterator[Finding]:
 
 
 def _ineffective_denies(look: Look) -> Iterator[Finding]:
-    found = {name: why for one in look.checkups.values() for name, why in one.get("ineffective_denies", {}).items()}
+    found = {name: why for one in look.checkups.values() for name, why in one["ineffective_denies"].items()}
     for name, why in sorted(found.items()):
         yield Finding("ineffective-deny", name, "its Policy claims a protection that it does not give", why)
 

@@ -28,7 +28,7 @@ def findings(nodes: list[NodeStorage]) -> Iterator[Finding]:
 def dropped_histories(nodes: list[NodeStorage]) -> Iterator[str]:
     """These are no findings, because nobody could clear them, and findings stop deploys and drills."""
     for node in nodes:
-        if queues := sorted(set(node.get("damaged_histories", ()))):
+        if queues := sorted(set(node["damaged_histories"])):
             yield (
                 f"{node['node']} has dropped the history of {first_names(queues)} up to an entry that no replica had "
                 "intact: check its disk. shadowq history QUEUE shows what is left."

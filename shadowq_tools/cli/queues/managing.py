@@ -136,10 +136,7 @@ def run_create(options: argparse.Namespace) -> None:
 
 def details(client: AdminClient, name: str, *, bodies: bool = False) -> QueueDetails:
     """Raises ClusterError."""
-    found = client.call(routes.QUEUE_SETTINGS({"queue": name, "bodies": str(int(bodies))}))
-    if "id" not in found:
-        raise ClusterError("the manager runs an older release, which lacks this command: upgrade it")
-    return found
+    return client.call(routes.QUEUE_SETTINGS({"queue": name, "bodies": str(int(bodies))}))
 
 
 def run_show(options: argparse.Namespace) -> None:

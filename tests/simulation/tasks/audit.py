@@ -112,8 +112,6 @@ class Audit:
                 self._purge()
             case commands.Configure(), _:
                 self._configure(command)
-            case commands.Upgrade(version), _:
-                self.ledger.version = max(self.ledger.version, version)
 
     def _describe(self, name: OperationId, command: commands.Describe, found: list[Status | None]) -> None:
         """A result that is kept apart is read when the answer leaves the node. By then its task may be forgotten."""
@@ -249,7 +247,7 @@ class Audit:
                 if ledger.settings.keeps_originals:
                     self._add(message)
                     added.append(message)
-            elif message.options.name and ledger.version > 5:
+            elif message.options.name:
                 self._name_duplicate(message, ledger.messages.get(answer))
         for message in added:
             message.dependencies = [self._dependency(message, one, added) for one in message.options.after]
@@ -456,7 +454,7 @@ class Audit:
             if (message := self._by_key.get(key)) is None:
                 continue
             would_drop = report.course is Course.FAIL and not ledger.settings.dead_letter_queue
-            must_stay = would_drop and not report.may_drop and ledger.version > 5
+            must_stay = would_drop and not report.may_drop
             if must_stay and refusal is Refusal.NO_DEAD_LETTER_QUEUE:
                 ledger.renew_failed(message)
                 continue
@@ -515,7 +513,7 @@ class Audit:
             if message is not None and not refusal:
                 rules, runs = ledger.settings.rules, not message.ends and message.in_flight_until_ms > ledger.now_ms
                 is_limited = ledger.settings.fifo or rules.queue_limits.in_flight or rules.group_limits.in_flight
-                if runs and is_limited and ledger.version > 5:
+                if runs and is_limited:
                     ledger.stopping.append(message)
                 ledger.end(message, frozenset({"cancelled"}))
 
@@ -541,7 +539,5 @@ class Audit:
         ledger.stopping.clear()
         ledger.readers.clear()
         ledger.awaited.clear()
-        if ledger.version <= 5:  # the rates of groups begin anew
-            ledger.recent = [(at_ms, "") for at_ms, _ in ledger.recent]
         ledger.names.clear()
         self._unique.clear()

@@ -14,7 +14,6 @@ from itertools import takewhile
 
 from shadowq.protocol.commands import Content, Settings
 from shadowq.protocol.tasks import NO_LIMITS, Action, Limits, TaskOptions
-from shadowq.protocol.versions import OLDEST_PEER
 
 NEVER_MS = 1 << 62
 GRACE_MS_MAX = 15 * 60_000
@@ -116,7 +115,6 @@ class Ledger:
         """Budgets are so large that each entry does all the work that is due."""
         self.bounds = {**BOUNDS, **bounds}
         self.settings = Settings()
-        self.version = OLDEST_PEER
         self.seq = self.now_ms = self.unix_offset_ms = 0
         self.unix_offsets_ms: set[int] = set()
         self.courses: list[Message] = []
@@ -145,9 +143,9 @@ class Ledger:
         self.group_busy_ms: dict[str, int] = {}
         """Of each group that had a delivery: its processing time since it last had no backlog, at least."""
         self.pauses: list[tuple[int, int]] = []
-        """Since version 6: (beginning, end) of each."""
+        """(beginning, end) of each."""
         self.stopping: list[Message] = []
-        """Since version 6: cancelled tasks that keep their place in flight, until ``in_flight_until_ms``."""
+        """Cancelled tasks that keep their place in flight, until ``in_flight_until_ms``."""
         self.findings: dict[str, str] = {}
         """The first of each check."""
 
@@ -248,9 +246,9 @@ class Ledger:
         return sum(max(0, min(end_ms, at_ms) - max(began_ms, since_ms)) for began_ms, end_ms in self.pauses)
 
     def note_pause(self) -> None:
-        """The settings, the version or the clocks may have changed."""
+        """The settings or the clocks may have changed."""
         began_ms = self.pauses.pop()[0] if self.pauses and self.pauses[-1][1] > self.now_ms else None
-        if self.version > 5 and self.settings.pause is not None and self.is_paused:
+        if self.settings.pause is not None and self.is_paused:
             self.pauses.append((began_ms or self.now_ms, self.settings.pause.until_unix_ms - self.unix_offset_ms))
         elif began_ms is not None:
             self.pauses.append((began_ms, self.now_ms))

@@ -272,7 +272,7 @@ _WORKFLOW_FAULTS = (
     ),
     ("results: a brief status gives no reason", f"{NODE}/machine/tasks/status.py", "reason=RESULT_LEFT_OUT, ", ""),
 )
-"""Against the rules of version 5, which half of the seeds meet."""
+"""Against the rules that version 5 introduced."""
 
 _CAME_FIRST = "test_a_task_that_came_back_first_does_not_expire_before_its_dependency"
 _HOLDER = "test_a_redriven_task_whose_key_is_taken_is_a_dead_letter_again"

@@ -60,7 +60,7 @@ class TopicsBackend(ShardsBackend):
 
         def written(status: str, after: Any, logged: int) -> None:
             if status == "ok" and after.version > logged:
-                command = configure_commands(after, self.process.core.env.version)[after.home]
+                command = configure_commands(after)[after.home]
                 self._submit_to_home(after, op, command, lambda status, _: answer(status, after))
             else:
                 answer(status, after)

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter
-from math import inf
 from typing import TYPE_CHECKING
 
 from shadowq.protocol.topics import is_topic
-from shadowq.protocol.versions import KEPT_COPIES
 from tests.simulation.drain import Drainer
 from tests.simulation.topics.clients import NeglectfulClient, Subscriber, TopicDrainer
 from tests.simulation.topics.queues import TopicPlan
@@ -23,7 +21,7 @@ class Topics:
     def __init__(self, world: World, plan: TopicPlan) -> None:
         self.happened = Counter[str]()
         self._world, self._plan = world, plan
-        self._facts = Facts(upgraded_us=0 if world.plan.version >= KEPT_COPIES else inf)
+        self._facts = Facts()
         self._operators = [
             Subscriber(world, f"operator{one}", plan, self._facts.acknowledged) for one in range(OPERATORS)
         ]

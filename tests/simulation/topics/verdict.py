@@ -64,8 +64,6 @@ class Facts:
     lives: dict[str, Life] = field(default_factory=dict)
     written: list[tuple[int, QueueMetadata]] = field(default_factory=list)
     acknowledged: list[tuple[int, QueueMetadata]] = field(default_factory=list)
-    upgraded_us: float = inf
-    """From then on, every manager and shard is known to work at the newest version."""
 
 
 class Stored(NamedTuple):
@@ -263,12 +261,8 @@ class Deliveries:
             if life not in got:
                 self._report("lost", f"{name} did not get {body}, which was stored at {stored.at_us / SECOND} s")
             self._check_prompt(history, identity, name, stored.at_us)
-        elif not got and (identity, name) not in self._buried and self._must_keep(name, stored):
+        elif not got and (identity, name) not in self._buried:
             self._report("lost", f"neither {name} nor a queue for its dead letters got {body}")
-
-    def _must_keep(self, name: str, stored: Stored) -> bool:
-        """Before version 6, only a subscription's fallback keeps a copy."""
-        return name in self._plan.falling_back or stored.at_us > self._facts.upgraded_us
 
     def _check_dead_letters(self, history: History) -> None:
         """A message is a dead letter once its timeout has ended, and a receive then gets less than it has asked for."""

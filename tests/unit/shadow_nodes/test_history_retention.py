@@ -7,11 +7,11 @@ from types import SimpleNamespace
 import pytest
 
 from shadow_nodes.core import history
+from shadow_nodes.core.machine import log_versions
 from shadow_nodes.core.replica_checkpoints import make_checkpoint
 from shadow_nodes.history_retention import HistoryRetention
 from shadow_nodes.storage.memory import MemoryStore
 from shadowq.now import Now
-from shadowq.protocol import versions
 from shadowq.protocol.commands import Content, Delete, Receive, Send, Upgrade
 from tests.unit.shadow_nodes.core.test_logged_outcomes import Shard
 
@@ -37,7 +37,7 @@ def consume(shard):
 def shard():
     """One message has come and gone, and another waits. Nothing has happened within the period."""
     shard = Shard(MemoryStore("one"))
-    shard.do(Upgrade(versions.HISTORY))
+    shard.do(Upgrade(log_versions.HISTORY))
     shard.do(Send([Content("gone")]))
     consume(shard)
     shard.do(Send([Content("waits")]))

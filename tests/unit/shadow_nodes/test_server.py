@@ -247,7 +247,7 @@ async def test_a_failed_write_ends_the_node_without_an_answer(start_node, connec
 @pytest.mark.parametrize(
     ("frame", "reason"),
     [
-        (encode_frame([Hello(1, "c", "m1", 1, "r", 4)]), "upgrade through 0.5.0"),
+        (encode_frame([Hello(1, "c", "m1", 1, "r", 5)]), "upgrade through 0.6.0"),
         (encode_frame([Hello(OLDEST_DATA, "other", "m1", 1, "r", NEWEST)]), "cluster"),
         (encode_frame([Ping(1)]), "Hello"),
         (encode_frame([]), "Hello"),

@@ -15,7 +15,6 @@ from shadow_nodes.core.machine import log_versions
 from shadow_nodes.core.machine.backlog.message import Message
 from shadow_nodes.core.machine.checkpoints.rows import message_row
 from shadow_nodes.core.machine.state import State
-from shadowq.protocol import versions
 from shadowq.protocol.limits import FIFO_WINDOW_MESSAGES, STANDARD_WINDOW_MESSAGES
 
 REFILL_MESSAGES = 64
@@ -66,7 +65,7 @@ def end_delays(state: State, messages: list[Message]) -> None:
         if state.version >= log_versions.DEEP_QUEUES and room <= place < room + DELAYS_ENDED_PER_ENTRY_MAX:
             state.table.leave(message)
             state.tail.append(message)
-            if state.version >= versions.LATECOMERS:
+            if state.version >= log_versions.LATECOMERS:
                 state.open_index().latecomers.put(message.key, message_row(message))
         else:
             state.order.add(message, state.now_ms)

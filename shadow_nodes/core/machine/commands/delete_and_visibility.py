@@ -9,7 +9,6 @@ from shadow_nodes.core.machine.backlog.message import Delivery
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import completion, dequeue, enqueue
 from shadow_nodes.core.machine.tasks.task_index import Task
-from shadowq.protocol import versions
 from shadowq.protocol.commands import ChangeVisibility, Delete, Items, Refusal
 from shadowq.protocol.history import Fate
 from shadowq.protocol.limits import VISIBILITY_TIMEOUT_MAX_MS
@@ -96,7 +95,7 @@ def change_one(  # noqa: PLR0911
         if delivery.until_ms <= now_ms and not dequeue.may_fly_again(state, message):
             return Refusal.NOT_IN_FLIGHT
     is_endless = is_heartbeat or (type(message) is Task and message.id)
-    since_ms = now_ms if is_endless and state.version >= versions.LONG_LEASES else delivery.last_ms
+    since_ms = now_ms if is_endless and state.version >= log_versions.LONG_LEASES else delivery.last_ms
     if until_ms - since_ms > VISIBILITY_TIMEOUT_MAX_MS:
         return Refusal.VISIBILITY_TOO_LONG
     changed = Delivery(delivery.number, delivery.first_ms, delivery.last_ms, until_ms)

@@ -55,7 +55,7 @@ def _follow_settings(state: State) -> None:
 
 
 def _follow_pause(state: State) -> None:
-    if state.version >= versions.PAUSED_RETENTION:
+    if state.version >= log_versions.PAUSED_RETENTION:
         state.pauses = pauses.with_end(state.pauses, state.pause_end_ms, state.now_ms, state.settings.retention_ms)
 
 
@@ -121,7 +121,7 @@ def settle(state: State, command: Settle) -> None:
 def seal(state: State) -> None:
     """The deletion waits for an empty outbox, and no bridge can fetch its batch any more."""
     state.sealed = True
-    if state.version >= versions.KEPT_COPIES:
+    if state.version >= log_versions.KEPT_COPIES:
         settle(state, Settle(0, lanes={OUTSIDE: NO_END}))
 
 

@@ -11,7 +11,6 @@ from shadow_nodes.core.machine import log_versions
 from shadow_nodes.core.machine.idempotency.call_log import SentItem, is_bundle
 from shadow_nodes.core.machine.idempotency.expiring_records import Duplicate
 from shadow_nodes.core.machine.state import State
-from shadowq.protocol import versions
 from shadowq.protocol.commands import FINGERPRINT_BYTES, NO_FINGERPRINT, Content, Send, Sent
 
 
@@ -23,7 +22,7 @@ def id_of(state: State, content: Content) -> str:
 
 def call_of(state: State, command: Send, place: int) -> bytes | None:
     """The fingerprint of the call that has sent this message, or b"". A bundle has one for each message."""
-    if state.version < versions.PURGED_CALLS:
+    if state.version < log_versions.PURGED_CALLS:
         return None
     start = place * FINGERPRINT_BYTES if is_bundle(command.calls) else 0
     call = command.calls[start : start + FINGERPRINT_BYTES]

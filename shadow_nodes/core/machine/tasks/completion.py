@@ -13,7 +13,6 @@ from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import bridge_loans, ended_tasks, priority_order
 from shadow_nodes.core.machine.tasks.status import look_up, status_of
 from shadow_nodes.core.machine.tasks.task_index import Task, is_placeholder
-from shadowq.protocol import versions
 from shadowq.protocol.commands import Cancel, Items, Refusal
 from shadowq.protocol.history import BY_OPERATOR, Fate
 from shadowq.protocol.limits import VISIBILITY_TIMEOUT_MAX_MS
@@ -91,7 +90,7 @@ def _cancel_one(state: State, found: Task | Status | None, running: bool) -> Ref
 def _holds_others_back(state: State, task: Task) -> bool:
     rules, runs = state.settings.rules, task.delivery.until_ms > state.now_ms and not task.is_withheld(state.now_ms)
     is_limited = state.settings.fifo or rules.queue_limits.in_flight > 0 or rules.group_limits.in_flight > 0
-    return runs and is_limited and state.version >= versions.CANCELLED_FLIGHTS
+    return runs and is_limited and state.version >= log_versions.CANCELLED_FLIGHTS
 
 
 def keep_cancelled(state: State, key: int, number: int, lease_ms: int) -> bool:

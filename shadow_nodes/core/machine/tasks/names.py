@@ -5,9 +5,9 @@ Invariants: after a send, its name never refers to an earlier, different task. A
 
 from itertools import takewhile
 
+from shadow_nodes.core.machine import log_versions
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import status
-from shadowq.protocol import versions
 from shadowq.protocol.commands import Content
 from shadowq.protocol.ids import message_id
 
@@ -22,7 +22,7 @@ def name_duplicate(state: State, content: Content, original: tuple[int, int, int
 
 
 def add_alias(state: State, name: str, group_id: str, original: tuple[int, int, int]) -> None:
-    if not (state.task_mode and state.version >= versions.NAMED_DUPLICATES):
+    if not (state.task_mode and state.version >= log_versions.NAMED_DUPLICATES):
         return
     index, original_id = state.index, message_id(*original)
     found = status.look_up(state, original_id, group_id)

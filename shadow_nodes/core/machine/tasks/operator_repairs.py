@@ -15,7 +15,6 @@ from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import completion, enqueue, lost_messages, priority_order
 from shadow_nodes.core.machine.tasks.task_index import Task
 from shadow_nodes.core.machine.tasks.timers import OUTBOX_FULL_MESSAGES, WORK_PER_ENTRY
-from shadowq.protocol import versions
 from shadowq.protocol.commands import Act, Content, Items, Refusal, Refused, Repair
 from shadowq.protocol.errors import DamagedError
 from shadowq.protocol.history import BY_OPERATOR
@@ -29,14 +28,14 @@ def repair(state: State, command: Repair) -> Items | Refused:
         lost_messages.take_back(state, command)
         return Items([None] * len(command.handles))
     state.enter_task_mode()
-    is_short = state.version >= versions.SHORT_REPAIRS
+    is_short = state.version >= log_versions.SHORT_REPAIRS
     if not is_short or state.settings.fifo or state.tail.count or state.order.delayed:  # a delay may end in the tail
         enqueue.adopt_within_budget(state, all_of_it=True, most=WORK_PER_ENTRY if is_short else state.budget)
         if state.plain_count:
             return Refused(Refusal.ADOPTING)
     if command.act is Act.MOVE and state.outbox.moving >= OUTBOX_FULL_MESSAGES:
         return Refused(Refusal.OUTBOX_FULL)
-    if command.act is not Act.RELEASE and state.version >= versions.ORDERED_REPAIRS:
+    if command.act is not Act.RELEASE and state.version >= log_versions.ORDERED_REPAIRS:
         contents = _small_contents(state, command) if command.act is Act.MOVE else {}
         return Items([_repair_one(state, command, key, number, contents.get(key)) for key, number in command.handles])
     source = f"repair/{command.job}"
@@ -77,7 +76,7 @@ def _repair_one(state: State, command: Repair, key: int, number: int, content: C
 def _passes_over(state: State, task: Task, job: str) -> bool:
     """The group remembers it, since the flight may have ended when the job's next step comes."""
     has_consumer = task.phase is Phase.IN_FLIGHT and not task.is_withheld(state.now_ms)
-    if not (job and state.settings.fifo and state.version >= versions.ORDERED_REPAIRS) or task.cancelled:
+    if not (job and state.settings.fifo and state.version >= log_versions.ORDERED_REPAIRS) or task.cancelled:
         return has_consumer
     group = state.index.groups[task.group_id]
     if has_consumer:

@@ -13,7 +13,6 @@ from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import completion, dequeue, enqueue, failures, priority_order, retention
 from shadow_nodes.core.machine.tasks.task_index import Task
 from shadow_nodes.core.machine.tasks.timers import OUTBOX_FULL_MESSAGES
-from shadowq.protocol import versions
 from shadowq.protocol.commands import Items, Refusal, Refused, Report
 from shadowq.protocol.history import Fate
 from shadowq.protocol.tasks import Action, Course, Phase, WorkReport
@@ -59,7 +58,7 @@ def _report_one(state: State, key: int, number: int, report: WorkReport) -> Refu
 def _fail(state: State, message: Message, number: int, report: WorkReport) -> Refusal | None:
     if state.outbox.moving >= OUTBOX_FULL_MESSAGES:
         return Refusal.OUTBOX_FULL
-    must_stay = report.must_stay or (not report.may_drop and state.version >= versions.KEPT_FAILURES)
+    must_stay = report.must_stay or (not report.may_drop and state.version >= log_versions.KEPT_FAILURES)
     if must_stay and not state.settings.dead_letter_queue:
         if isinstance(message, Task):  # It waits for a dead-letter queue for as long as its workers ask for one.
             retention.outlast(state, message, state.now_ms)

@@ -192,18 +192,6 @@ async def test_a_late_creation_revives_no_revoked_key(manager: MemoryManager, ad
     assert not manager.core.directory.access_keys
 
 
-async def test_no_key_expires_while_an_old_manager_may_run(
-    manager: MemoryManager, address: str, capsys: pytest.CaptureFixture[str]
-) -> None:
-    manager.core.env.version = versions.OLDEST_PEER
-    await asyncio.to_thread(AdminClient([f"http://{address}"]).create_access_key, KEY)
-    for command in "create me --full-access --expires=1d", "rotate AKIA1 --overlap=1d", "change AKIA1 --expires=1d":
-        assert await asyncio.to_thread(cli.main, ["keys", *command.split(), "--manager", address]) == FAILED
-        assert "run shadowq upgrade --finish" in capsys.readouterr().err
-    (record,) = manager.core.directory.access_keys.values()
-    assert b"expires" not in encode_record(record)
-
-
 async def test_a_rotation_can_be_repeated_and_revokes_the_eternal_record(manager: MemoryManager, address: str) -> None:
     client, directory = AdminClient([f"http://{address}"]), manager.core.directory
     manager.core.env.version = versions.NEWEST

@@ -95,9 +95,9 @@ def test_a_shard_without_an_owner_rises_at_its_next_takeover() -> None:
 def test_processes_that_do_not_know_the_new_version_are_named() -> None:
     world = used()
     upgrade, links = world.managers["m1"].core.upgrade, world.managers["m1"].core.env.links
-    links.nodes["b"].welcome = msgspec.structs.replace(links.nodes["b"].welcome, newest=OLDEST_PEER, release="0.5.0")
+    links.nodes["b"].welcome = msgspec.structs.replace(links.nodes["b"].welcome, newest=OLDEST_PEER, release="0.6.0")
     links.managers["m2"].newest = OLDEST_PEER
-    assert upgrade.obstacles() == ["node b still runs release 0.5.0", "manager m2 still runs release "]
+    assert upgrade.obstacles() == ["node b still runs release 0.6.0", "manager m2 still runs release "]
     world.crash("c")
     world.run(1_000)
     assert upgrade.obstacles()[1] == "node c is unreachable: start it, or forget it"
@@ -153,7 +153,7 @@ def bodies(world: World) -> list[str]:
     return sorted(message.content.body for message in batch.messages)
 
 
-@pytest.mark.parametrize(("newest", "version"), [(0, 0), (2, 2), (4, 4), (4, 1), (OLDEST_PEER, 4)])
+@pytest.mark.parametrize(("newest", "version"), [(0, 0), (2, 2), (5, 5), (5, 1), (OLDEST_PEER, 5)])
 def test_a_node_names_both_ways_to_a_manager_of_an_older_cluster(newest: int, version: int) -> None:
     node = StoppedWorld(4, old_log(4)).nodes["a"]
     with pytest.raises(ProtocolError) as refusal:

@@ -88,11 +88,10 @@ async def test_a_restored_link_passes_to_no_other_creator(
     assert manager.find("x").closed_to == closed_to
 
 
-async def test_nothing_is_recorded_without_authentication_or_before_the_upgrade(manager: MemoryManager) -> None:
+async def test_nothing_is_recorded_without_authentication(manager: MemoryManager) -> None:
     await manager.queues.create_queue("source", {"CopyTo": "x"}, {}, ADMIN)
-    for enforced, version in (False, versions.NEWEST), (True, versions.BOUND_CONSENT - 1):
-        manager.queues.access.enforced, manager.core.env.version = enforced, version
-        assert (await replaced_by(manager, BOB), manager.find("x").creator) == ((), "")
+    manager.queues.access.enforced = False
+    assert (await replaced_by(manager, BOB), manager.find("x").creator) == ((), "")
 
 
 async def test_a_task_remembers_whose_reply_queue_it_has(manager: MemoryManager) -> None:

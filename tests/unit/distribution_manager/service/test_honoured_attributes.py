@@ -40,9 +40,9 @@ def redrive(name: str, account: str = "000000000000") -> dict[str, str]:
 
 
 @pytest.mark.parametrize("asked", ENCRYPTED)
-@pytest.mark.parametrize("said", [{"a": True, "b": False}, {"a": None}, {}], ids=["keyless", "old", "silent"])
+@pytest.mark.parametrize("said", [{"a": True, "b": False}, {}], ids=["keyless", "silent"])
 async def test_encryption_is_neither_accepted_nor_reported_unless_the_nodes_encrypt(
-    manager: MemoryManager, asked: dict[str, str], said: dict[str, bool | None]
+    manager: MemoryManager, asked: dict[str, str], said: dict[str, bool]
 ) -> None:
     queues = manager.queues
     queue = await queues.create_queue("q", asked, {})
@@ -64,21 +64,18 @@ async def test_a_keyless_node_ends_encryption_only_for_queues_that_may_use_it(ma
     assert [queues.reported_attributes(one)["SqsManagedSseEnabled"] for one in (asked, other)] == ["true", "false"]
 
 
-async def test_no_call_fails_while_only_nodes_of_the_last_release_run(manager: MemoryManager) -> None:
-    manager.core.env.version, manager.core.env.links.encrypts = NEWEST - 1, dict.fromkeys("abcd")
-    queue = await manager.queues.create_queue("q", {"SqsManagedSseEnabled": "true"}, {})
-    assert manager.queues.reported_attributes(queue)["SqsManagedSseEnabled"] == "false"
-
-
 async def test_a_node_that_is_away_does_not_end_encryption(manager: MemoryManager) -> None:
     del manager.core.env.links.encrypts["d"]
+    nodes = manager.core.directory.nodes
+    nodes["d"] = replace(nodes["d"], encrypts=True)
     assert not manager.queues.why_unencrypted({})
 
 
-async def test_a_keyless_node_is_known_by_its_record_while_it_is_away(manager: MemoryManager) -> None:
+@pytest.mark.parametrize("recorded", [False, None])
+async def test_a_keyless_node_is_known_by_its_record_while_away(manager: MemoryManager, recorded: bool | None) -> None:
     del manager.core.env.links.encrypts["d"]
     nodes = manager.core.directory.nodes
-    nodes["d"] = replace(nodes["d"], encrypts=False)
+    nodes["d"] = replace(nodes["d"], encrypts=recorded)
     with pytest.raises(InvalidAttributeError, match="node d has no key"):
         await manager.queues.create_queue("q", ENCRYPTED[0], {})
     assert [one.node for one in manager.core.topology.sites() if one.keyless] == ["d"]
@@ -136,16 +133,6 @@ async def test_tags_follow_their_attributes(manager: MemoryManager) -> None:
     assert reported_tags(queue, 0) == tags
     queue = await manager.queues.change_queue(queue, INTERNAL, {"MaxInFlight": "1", "MaxRate": "", "ShadowFactor": "1"})
     assert reported_tags(queue, 0) == same | {"shadowq:max-in-flight": "1", "shadowq:shadow-factor": "1"}
-
-
-@pytest.mark.parametrize(("attributes", "tags"), [({"MaxRate": "1/day"}, {}), ({}, {"shadowq:max-rate": "1/second"})])
-async def test_a_rate_with_a_period_waits_for_the_upgrade(manager: MemoryManager, attributes, tags) -> None:
-    manager.core.env.version = 5
-    queue = await manager.queues.create_queue("q", {"MaxRate": "5"}, {})
-    with pytest.raises(InvalidAttributeError, match="upgrade --finish"):
-        await manager.queues.change_queue(queue, INTERNAL, attributes, tags)
-    with pytest.raises(InvalidAttributeError, match="upgrade --finish"):
-        await manager.queues.create_queue("new", attributes, tags)
 
 
 async def test_a_schedule_from_before_the_key_is_not_reported_as_encrypted(manager: MemoryManager) -> None:

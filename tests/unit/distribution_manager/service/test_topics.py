@@ -42,7 +42,7 @@ from shadowq.protocol.errors import InvalidMessageError
 from shadowq.protocol.message_rules import pack_attributes
 from shadowq.protocol.tasks import Phase
 from shadowq.protocol.topics import SUBSCRIPTIONS_MAX
-from shadowq.protocol.versions import KEPT_COPIES, MANY_SUBSCRIPTIONS, NEWEST
+from shadowq.protocol.versions import NEWEST
 from tests.counting import lines_run
 from tests.unit.distribution_manager.memory_manager import start_memory_manager
 
@@ -135,12 +135,9 @@ async def test_a_batch_reaches_a_thousand_subscriptions_with_ordinary_filters(si
     assert budget.steps > STEPS_MAX
 
 
-async def test_the_last_release_can_read_a_topic_until_the_upgrade_is_finished(site: Site) -> None:
-    site.manager.core.env.version = MANY_SUBSCRIPTIONS - 1
+async def test_a_topic_with_few_subscriptions_is_not_compressed(site: Site) -> None:
     await site.subscribe_at_once([(f"q{number}", {}) for number in range(100)])
-    (refused,) = await site.subscribe_at_once([("surplus", {})])
     topic = site.manager.find("topic:t")
-    assert "upgrade --finish" in str(refused)
     assert (len(subscriptions_of(topic.attributes)), encode_record(topic)) == (100, encode_plainly(topic))
     assert b"compressed" not in encode_record(topic)
 
@@ -283,9 +280,6 @@ async def test_a_filter_that_cannot_decide_costs_only_its_subscriber(site: Site,
     ] * 2
     assert [source for source, _ in reasons(site, keeper_name(site.first))] == ["b", "b"]
     assert site.manager.core.env.observers.undeliverable_copies == 4
-    site.manager.core.env.version = KEPT_COPIES - 1
-    with pytest.raises(InvalidMessageError, match="Matching stopped at subscription"):
-        await site.topics.publish(site.first, batch, ASKER, NO_INVOCATION)
 
 
 async def test_a_publish_fails_if_a_filter_cannot_decide_and_nobody_gets_anything(site: Site) -> None:

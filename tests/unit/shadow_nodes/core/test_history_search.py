@@ -5,7 +5,7 @@ import random
 import pytest
 
 from shadow_nodes.core import checkpoint_policy, history, logged_outcomes
-from shadowq.protocol import versions
+from shadow_nodes.core.machine import log_versions
 from shadowq.protocol.browsing import Filter
 from shadowq.protocol.commands import Content, Receive, Send, Upgrade
 from shadowq.protocol.history import Search
@@ -24,7 +24,7 @@ def test_a_search_finds_each_send_once_and_can_go_on_after_any_step(shard, monke
     chance, wanted = random.Random(seed), []
     for number in range(200):
         if number == 40:  # Earlier entries have no events.
-            shard.do(Upgrade(versions.HISTORY))
+            shard.do(Upgrade(log_versions.HISTORY))
         body = chance.choice(["needle", "hay", "hay"]) + "x" * chance.choice([0, 0, 3_000])
         seq = shard.do(*chance.choice([[], [Receive(1)]]), Send([Content("hay"), Content(body)]))
         wanted[:0] = [seq] * ("needle" in body)
@@ -39,7 +39,7 @@ def test_a_search_finds_each_send_once_and_can_go_on_after_any_step(shard, monke
 
 
 def test_a_search_reads_only_entries_that_brought_messages(shard, monkeypatch):  # noqa: F811
-    shard.do(Upgrade(versions.HISTORY))
+    shard.do(Upgrade(log_versions.HISTORY))
     sends = [(shard.do(Send([Content("a")])), shard.do(Receive(1)))[0] for _ in range(50)]
     asked, read_entries = [], shard.store.read_entries
 
@@ -54,7 +54,7 @@ def test_a_search_reads_only_entries_that_brought_messages(shard, monkeypatch): 
 
 def test_a_step_gets_only_the_unsaved_outcomes_that_it_needs(shard, monkeypatch):  # noqa: F811
     monkeypatch.setattr(logged_outcomes, "OUTCOME_CHUNK_BYTES", 100)
-    shard.do(Upgrade(versions.HISTORY))
+    shard.do(Upgrade(log_versions.HISTORY))
     seqs = [shard.do(Send([Content("a")])) for _ in range(50)]
     for seq in seqs:
         (chunk,) = shard.replica.retained.chunks(seq - 1, seq)

@@ -142,8 +142,8 @@ def test_access_that_went_with_etcd_is_carried_over_but_revoked_access_is_not(si
 
 def test_before_version_6_a_missing_credential_counts_as_revoked_unless_etcd_has_forgotten() -> None:
     ann = Access(operators={"ann": OperatorRecord("look", "0" * 64)})
-    backup = Manifest(versions.RECORDED_REVOCATIONS - 1, "0.5.0", 1, 1000, "cut", [], {}, ann, [])
-    catalog = Catalog(3000, versions.RECORDED_REVOCATIONS - 1, [], Access(), [], [])
+    backup = Manifest(5, "0.5.0", 1, 1000, "cut", [], {}, ann, [])
+    catalog = Catalog(3000, versions.OLDEST_PEER, [], Access(), [], [])
     assert still_valid(backup, [], catalog, {}, set()) == ann.credentials()
     assert still_valid(backup, [], catalog, {"good_ms": 1000}, set()) == {}
     assert still_valid(backup, [replace(backup, number=2, access=Access())], catalog, {}, set()) == {}

@@ -23,7 +23,7 @@ NOW_S = 1_800_000_000.0
 VITALS: dict[str, Any] = {"certificates": {}, "files_refused": 0, "writes": 0, "fast_writes": 0}
 SHARD = {"missing": 0, "learner": None, "without_vote": [], "verdict": {"state": "available"}}
 QUEUE = {"name": "orders", "verdict": {"state": "available"}, "missing_subscribers": []}
-QUEUE |= {"dead_letter_queue": None, "missing_dead_letter_queue": None}
+QUEUE |= {"dead_letter_queue": None, "missing_dead_letter_queue": None, "forbidden_nodes": []}
 
 
 def checkup(region: str) -> dict[str, Any]:
@@ -36,6 +36,7 @@ def checkup(region: str) -> dict[str, Any]:
         "etcd": {"e1": True, "e2": True, "e3": True},
         "etcd_full": False,
         "refused": [],
+        "ineffective_denies": {},
         "managers": [
             {"name": f"m-{other}", "address": f"{other}:9424", "linked": True, "breaks": 0} for other in others
         ],

@@ -68,7 +68,7 @@ def test_it_waits_for_processes_and_replicas(answers: Callable[..., None], capsy
     [
         (report(node="unreachable"), "not up: node-1"),
         (report(replica=None), "not up to date: orders"),
-        (report() | {"cluster_version": 4}, "it is at version 4, too old for a rolling upgrade: upgrade through 0.5.0"),
+        (report() | {"cluster_version": 5}, "it is at version 5, too old for a rolling upgrade: upgrade through 0.6.0"),
         (ClusterError("no manager answers"), "no manager answers"),
     ],
 )

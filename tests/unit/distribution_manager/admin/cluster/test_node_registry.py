@@ -147,7 +147,9 @@ async def second() -> AsyncIterator[Place]:
 async def test_a_node_that_answers_at_its_address_is_registered(bench: Bench, place: Place) -> None:
     announcement = Announcement(identity=NODE, address=place.address)
     assert await bench.nodes.join(announcement)
-    assert await bench.record() == NodeRecord(node="n1", region="r1", address=place.address, incarnation="i1")
+    assert await bench.record() == NodeRecord(
+        node="n1", region="r1", address=place.address, incarnation="i1", encrypts=False
+    )
     assert not await bench.nodes.join(announcement), "nothing to change"
 
 
@@ -276,7 +278,7 @@ async def test_an_introduced_node_is_registered_whenever_its_store_is_another(be
     assert await bench.record() is None, "the node is not linked yet"
     for incarnation in ("i1", "i2"):
         bench.greet(incarnation)
-        expected = NodeRecord(node="n1", region="r1", address=place.address, incarnation=incarnation)
+        expected = NodeRecord(node="n1", region="r1", address=place.address, incarnation=incarnation, encrypts=False)
         await until(lambda expected=expected: bench.holds(expected))
     introducing.cancel()
 
@@ -302,8 +304,12 @@ async def test_introducing_a_node_does_not_overwrite_an_unreadable_record(
     assert found is not None
     assert found.value == b"{"
     assert caplog.text == ""
-    await bench.put(node_key("n1"), NodeRecord(node="n1", region="r1", address=place.address, incarnation="i1"))
-    await until(lambda: bench.holds(NodeRecord(node="n1", region="r1", address=place.address, incarnation="i2")))
+    await bench.put(
+        node_key("n1"), NodeRecord(node="n1", region="r1", address=place.address, incarnation="i1", encrypts=False)
+    )
+    await until(
+        lambda: bench.holds(NodeRecord(node="n1", region="r1", address=place.address, incarnation="i2", encrypts=False))
+    )
     introducing.cancel()
 
 
@@ -314,7 +320,9 @@ async def test_unreadable_records_are_neither_overwritten_nor_ignored(bench: Ben
     found = await bench.etcd.get(node_key("n1"))
     assert found is not None
     assert found.value == b"{"
-    await bench.put(node_key("n1"), NodeRecord(node="n1", region="r1", address=place.address, incarnation="i1"))
+    await bench.put(
+        node_key("n1"), NodeRecord(node="n1", region="r1", address=place.address, incarnation="i1", encrypts=False)
+    )
     await bench.etcd.transact(Transaction([], [Put("shards/q/0", b"{")]))
     with pytest.raises(UnreadableValueError, match="shards/q/0"):
         await bench.nodes.forget("n1")

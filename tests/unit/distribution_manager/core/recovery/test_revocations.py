@@ -8,7 +8,7 @@ from distribution_manager.core.etcd.records import OperatorRecord, encode_record
 from distribution_manager.core.metadata.revocations import revoke
 from distribution_manager.core.recovery.recovery_isolation import LEFT_OUT_MAX
 from distribution_manager.core.recovery.unlisted_queues import UnlistedQueues
-from shadowq.protocol.versions import NEWEST, RECORDED_REVOCATIONS
+from shadowq.protocol.versions import NEWEST
 from tests.cluster.virtual_cluster import World
 
 
@@ -20,8 +20,7 @@ def test_a_running_manager_repeats_revocations_in_a_restored_etcd(is_empty: bool
         world.write_key(f"operators/{name}", encode_record(OperatorRecord("look", name)))
     world.run(100)
     backup, directory = backup if is_empty else world.etcd.backup(), world.managers["m1"].directory
-    assert len(revoke(directory, "operators/ann", RECORDED_REVOCATIONS - 1).changes) == 1
-    world.etcd.transact(revoke(directory, "operators/ann", NEWEST))
+    world.etcd.transact(revoke(directory, "operators/ann"))
     world.run(100)
     world.etcd.restore(backup)
     world.managers["m1"].core.recoveries.before_snapshot(world.etcd.list_prefix(""))

@@ -9,7 +9,6 @@ from distribution_manager.core.etcd.records import QueueMetadata, encode_record,
 from distribution_manager.core.events import QueueRecordRestored
 from distribution_manager.core.queue_config.queue_attributes import configure_commands, decode_queue
 from shadowq.protocol.commands import Content, Send
-from shadowq.protocol.versions import NEWEST
 from tests.cluster.cluster import QUEUE_ID, SHARD
 from tests.cluster.virtual_cluster import World
 
@@ -63,7 +62,7 @@ def test_a_pause_that_the_owner_has_never_heard_of_comes_back_into_a_restored_et
     world.run(1_000)
     backup = world.etcd.backup()
     paused = msgspec.structs.replace(world.queue, attributes={"Paused": "true"}, version=world.queue.version + 1)
-    world.ask(configure_commands(paused, NEWEST)[SHARD])
+    world.ask(configure_commands(paused)[SHARD])
     world.etcd.restore(backup)
     world.run(20_000)
     assert stored(world).attributes == paused.attributes

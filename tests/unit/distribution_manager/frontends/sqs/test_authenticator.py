@@ -20,7 +20,6 @@ from distribution_manager.core.etcd.records import AccessKeyRecord, Grant, Unrea
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.handler import SqsEndpoint
-from shadowq.protocol import versions
 from tests.unit.distribution_manager.memory_manager import ACCOUNT_ID
 
 ACCOUNT, OTHER = "000000000000", "111122223333"
@@ -275,7 +274,6 @@ def test_a_move_task_knows_where_its_caller_may_send(door: Door, client: Client,
     closed = admin.create_queue(QueueName="closed")["QueueUrl"]
     if is_denied:
         set_policy(client, closed, allow("*", "sqs:SendMessage", "Deny", Resource=ARN.replace("orders", "closed")))
-    door.server.manager.core.env.version = versions.PERMITTED_REDRIVES
     admin.start_message_move_task(SourceArn=ARN)
     (tasks,) = door.server.manager.core.directory.redrives.values()
     assert tasks.active().permitted == (("fed", "former", "orders", "other") if is_denied else None)
