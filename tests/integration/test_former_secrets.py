@@ -46,18 +46,20 @@ def test_an_encrypted_store_opens(former, tmp_path):
         assert bodies(receive(sqs, url)) == sent
 
 
-def test_init_keeps_the_secrets_and_authorities_and_renews_the_certificates(former, tmp_path, monkeypatch):
+def test_init_keeps_the_secrets_and_authorities_and_renews_short_certificates(former, tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
     unpack(former.commit, tree := tmp_path / "tree")
     init, hosts = ["init", str(live := tmp_path / "live")], ["a=10.0.0.1", "b=10.0.0.2", "c=10.0.0.3"]
-    subprocess.run([*python_of(tree), "-m", "distribution_manager", *init, *hosts, "--no-dns-check"], check=True)
+    is_early = former.cluster_version <= 5  # Its init needs no choice of backups, and its certificates last a year.
+    options = ["--no-dns-check", *([] if is_early else ["--no-backups"])]
+    subprocess.run([*python_of(tree), "-m", "distribution_manager", *init, *hosts, *options], check=True)
     kept = {file: data for file, data in contents(live).items() if file.suffix in {"", ".key", ".crt"}}
     kept = {file: data for file, data in kept.items() if not data.startswith(b"#!")}  # Scripts follow the release.
     assert {"secret", "ca.key", "host.crt"} <= {file.name for file in kept}
     assert main([*init, "--no-dns-check"]) == 0
     now = contents(live)
     changed = {file for file, data in kept.items() if now[file] != data}
-    assert changed == {file for file in kept if file.suffix == ".crt" and not file.stem.endswith("ca")}
+    assert changed == {file for file in kept if is_early and file.suffix == ".crt" and not file.stem.endswith("ca")}
     for file in changed:
         before, after = (x509.load_pem_x509_certificate(one[file]) for one in (kept, now))
         assert (after.issuer, after.public_key()) == (before.issuer, before.public_key())
