@@ -114,9 +114,9 @@ def drain_progress(
             if not _has_place(directory, queue, record, sites):
                 without_place.add(queue.name)
             voters = {one.node for one in record.replicas if stores.get(one.node, one.incarnation) == one.incarnation}
-            is_unused = _is_unused(shard, record, replicas)
-            well = sum(is_unused or replicas.get(node, {}).get(shard) == "" for node in voters - stopped)
-            if well < quorum(len(record.replicas)):
+            staying = [replicas[node].get(shard) for node in voters - stopped if node in replicas]
+            # if a quorum has no replica, nothing was ever committed, and that quorum can open the shard
+            if max(staying.count(""), staying.count(None)) < quorum(len(record.replicas)):
                 without_quorum.add(queue.name)
     held_queues = {queue_id_of(shard) for node in nodes for shard in replicas.get(node, {})}
     mark = directory.drains.get(key)
@@ -151,9 +151,3 @@ def _has_place(directory: Directory, queue: QueueMetadata, record: ShardRecord, 
     alone = len(members) == 1  # then the newcomer joins the old replica first, which needs another region
     taken = {site.region for site in sites if site.node in members and (alone or not directory.is_evacuated(site.node))}
     return bool(free_sites(sites, members, taken, preferences_of(queue)))
-
-
-def _is_unused(shard: ShardKey, record: ShardRecord, replicas: Replicas) -> bool:
-    """Return whether all the shard's nodes have answered, and none has a replica: nothing was ever written to it."""
-    answers = [replicas.get(replica.node) for replica in record.replicas]
-    return all(answer is not None and shard not in answer for answer in answers)

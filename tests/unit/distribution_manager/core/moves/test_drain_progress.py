@@ -54,13 +54,14 @@ def test_a_region_is_not_safe_to_stop_while_another_replica_is_down_or_quarantin
         assert not found.safe
 
 
-def test_a_queue_that_was_never_used_needs_no_quorum() -> None:
-    """No node has a replica of it yet. If a node does not answer, it may have one."""
+def test_a_queue_that_is_not_open_yet_needs_no_replicas() -> None:
+    """No node has a replica of it yet. The drained one may have stopped, but the others have to answer."""
     world = PromotionWorld()
     world.put(region_drain_key("a"), encode_record(Drain()))
     world.run(3_000)
     directory, key = world.managers["m3"].directory, region_drain_key("a")
     assert drain_progress(directory, "a", key, {node: {} for node in "abc"}, []).safe
+    assert drain_progress(directory, "a", key, {node: {} for node in "bc"}, []).safe
     assert not drain_progress(directory, "a", key, {node: {} for node in "ab"}, []).safe
 
 
