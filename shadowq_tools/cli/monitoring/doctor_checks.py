@@ -42,6 +42,10 @@ BEHIND_REMEDY: Final = (
     "Stop no other node until it has caught up. Wait if it has just started. Otherwise reduce the load, or check its "
     "links, its disk and its CPU. Floods of sends are slowed down for it meanwhile."
 )
+NO_VOTE_REMEDY: Final = (
+    "Stop no other node until it has copied these queues: shadowq status --wait-s 600. If that makes no progress, "
+    "check its log, its disk and its links to the other nodes, and that the queues' owners reach etcd."
+)
 THROTTLED: Final = "RequestThrottled"
 REFUSALS: Final = {
     "SignatureDoesNotMatch": "Give these clients the correct secret access key, or synchronize their clocks.",
@@ -334,6 +338,7 @@ def _replicas(look: Look) -> Iterator[Finding]:
     """One finding for all queues with the same trouble at the same node."""
     lacking, behind, aside = [], defaultdict(list), defaultdict(list)
     away: set[str] = set()
+    without_vote = defaultdict(list)
     for queue in look.status["queues"]:
         for shard in queue["shards"]:
             if shard["missing"] and shard["verdict"]["state"] != "unavailable":
@@ -343,6 +348,8 @@ def _replicas(look: Look) -> Iterator[Finding]:
                     away.add(replica["node"])
                 elif replica["state"] == "quarantined":
                     aside[replica["node"]].append(queue["name"])
+                elif replica["node"] in shard["without_vote"] and shard["verdict"]["state"] != "unavailable":
+                    without_vote[replica["node"]].append(queue["name"])
                 elif replica.get("behind"):
                     behind[replica["node"]].append(queue["name"])
     if lacking:
@@ -353,6 +360,9 @@ def _replicas(look: Look) -> Iterator[Finding]:
     for node, queues in aside.items():
         remedy = "Its log says why. Copy its data directory before you do anything: see docs/troubleshooting.md."
         yield Finding("quarantined", node, f"has quarantined its replica of {_queues(queues)}", remedy)
+    for node, queues in without_vote.items():
+        problem = f"has no vote yet in {_queues(queues)}, since its store is new or was rolled back"
+        yield Finding("no-vote", node, problem, NO_VOTE_REMEDY)
     for node, queues in behind.items():
         yield Finding("behind", node, f"is behind in {_queues(queues)}", BEHIND_REMEDY)
 

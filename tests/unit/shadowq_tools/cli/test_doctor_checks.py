@@ -129,6 +129,15 @@ def test_a_node_that_etcd_does_not_list_is_named(look: Look) -> None:
     assert "unreachable nodes back (n-b)" in lacking.remedy
 
 
+def test_a_store_that_stays_without_a_vote(look: Look) -> None:
+    shard = look.status["queues"][0]["shards"][0]
+    shard["without_vote"] = ["n-b"]
+    assert found(look) == [("no-vote", "n-b")]
+    assert found(healthy(), look) == []
+    shard["replicas"][1]["behind"] = True
+    assert found(look) == [("no-vote", "n-b")]
+
+
 def test_nodes_that_a_recovery_has_given_up_are_not_asked_back(look: Look) -> None:
     shard = look.status["queues"][0]["shards"][0]
     shard |= {"missing": 2, "replicas": shard["replicas"][:1]}
