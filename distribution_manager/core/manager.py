@@ -246,7 +246,7 @@ class ManagerCore:
         self._latency_report.tick()
         self.ownership.record_claims()
         self.ownership.tell_a_few()
-        self.ownership.adopt_orphans(self.planner.needs_owner)
+        self.ownership.adopt_orphans()
         self._owner_search.tick()
         self.planner.tick()
         self._autoscaler.tick()

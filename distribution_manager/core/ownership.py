@@ -3,8 +3,11 @@
 Model: a shard is taken if its owner has failed, as failover/owner_replacement.py defines. A request for the shard leads
 to this check, or a regular scan of all shards. Managers try one after the other: see failover/succession.py.
 An owner that runs loses a shard, too, if its lease has ended and it turns requests down or cannot be reached.
-Invariant: whoever holds the lock in etcd owns the shard, or a successor until it has written the lock or met a later
-one. A wrong guess here costs time, never safety.
+Invariants:
+- Whoever holds the lock in etcd owns the shard, or a successor until it has written the lock or met a later one. A
+  wrong guess here costs time, never safety.
+- Every shard with a quorum gets an owner that serves, without any request. Only such an owner heals a shard, and it can
+  survive faults that leave no quorum for a takeover. So the scan does not wait for a use of the shard, or for a fault.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -291,14 +294,12 @@ class Ownership:
         """A transaction of ours has created the shard with us as its owner: the lock need not be taken again."""
         self._granted[shard] = token
 
-    def adopt_orphans(self, needs_owner: Callable[[ShardKey, ShardRecord], bool]) -> None:
-        """Takes over orphans among a few shards: their owner is gone, and no request has come for them since.
+    def adopt_orphans(self) -> None:
+        """Takes over orphans among a few shards: they have no owner, and no request has come for them.
 
-        An operator's decision after a restore leaves no owner at all (admin/disasters/rollbacks.py,
-        recovery/logged_queues.py).
-
-        Without an owner, nobody would replace their lost replicas, deliver their outbox or expire their messages. If
-        the record names this process, but the shard was never used, it is taken only if it ``needs_owner``.
+        The owner may be gone, and an operator's decision after a restore leaves none at all
+        (admin/disasters/rollbacks.py, recovery/logged_queues.py). A record that names this process does not make it
+        the owner either: the shard may be new, or this process may have lost it to a rival that etcd does not name.
         """
         shards, now_ms = self._env.directory.shards, self._env.now.monotonic_ms
         self._adopting = {
@@ -312,21 +313,21 @@ class Ownership:
             known = shards.get(shard)
             if known is None or shard in self.owners or self._leaves_alone(shard, known[0]):
                 continue
-            is_wanted = known[0].owner != self._env.me or needs_owner(shard, known[0])
-            if is_wanted:
-                self._env.idleness.note_change()
-            if is_wanted and self.take_if_due(shard, ADOPTION_STAGGER_MS):
+            self._env.idleness.note_change()
+            if self.take_if_due(shard, ADOPTION_STAGGER_MS):
                 self._adopting[shard] = now_ms
                 under_way += 1
 
     def _leaves_alone(self, shard: ShardKey, record: ShardRecord) -> bool:
-        """Return whether to leave the shard alone: its manager has a quorum, perhaps after a restart, or a takeover
-        would lack a quorum and only join many others.
+        """Return whether to leave the shard alone: it is deleted, its manager has a quorum, perhaps after a restart, or
+        a takeover would lack a quorum and only join many others.
 
         The same holds if this process has just started: it lacks its first links, or has not heard whether a successor
         of its former process serves already (owner_search.py).
         """
         env = self._env
+        if env.directory.is_deleted(shard):
+            return True
         if any(env.links.expects(replica.node, env.now.monotonic_ms) for replica in record.replicas):
             return True
         if may_have_successor(env, record):

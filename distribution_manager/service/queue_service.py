@@ -184,7 +184,7 @@ class QueueService(SendCalls):
             self.driver.lock_granted(wanted.home, created.record.token)
         if created.record is not None:
             await self.renew_consent(name, targets_in(wanted_attributes))
-        if others or schedules_of(wanted_attributes):  # a shard gets its owner and its log at its first use
+        if others or schedules_of(wanted_attributes):  # these cannot wait for the scan that opens new shards
             await self.summarize_all(created.metadata)
         return created.metadata
 

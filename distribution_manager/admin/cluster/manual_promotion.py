@@ -76,7 +76,7 @@ class PromotionApi(Handlers):
         return False
 
     def _take(self, shard: ShardKey) -> ShardOwner | None:
-        """Takes a shard whose record names this manager, but which nobody has used yet. Only then can it be moved."""
+        """Takes a new shard whose record names this manager. Only then can it be moved."""
         self._driver.enter()
         self._core.ownership.take(shard)
         return self._core.ownership.owners.get(shard)

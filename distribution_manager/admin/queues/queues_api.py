@@ -69,7 +69,7 @@ class QueuesApi(Handlers):
         stored = {one.shard for answer in answers.values() for one in answer.shards}
         replicas = (one for answer in answers.values() for one in answer.shards if not one.quarantined)
         depths = {one.shard: one.messages for one in sorted(replicas, key=lambda one: one.applied_seq)}
-        for shard in unowned:  # a queue that was never used has no replicas yet
+        for shard in unowned:  # a new queue has no replicas yet
             record = self._shard_record(shard)
             if record.epoch == 1 and shard not in stored and record.followers <= answers.keys():
                 depths[shard] = 0

@@ -29,10 +29,8 @@ from distribution_manager.core.moves.primary_moves import ShardMoves
 from distribution_manager.core.moves.snapshot import ShardView, Snapshot
 from distribution_manager.core.placement.default_shadow_factor import Growth
 from distribution_manager.core.placement.repair import Repair
-from distribution_manager.core.queue_config.schedule_attributes import SCHEDULE_PREFIX
 from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard_scan import ShardScan
-from shadowq.protocol.commands import ShardKey
 
 PATIENT_RULES = (primary_rules.fail_back, primary_rules.relieve_primary, primary_rules.follow_clients)
 RELIEF_SWEEP_MS = 5_000
@@ -74,17 +72,6 @@ class MovePlanner:
             self._replace_primary(leader, *failed)
         if not self.node_balance.moves.advance(leader):
             self.repair.advance(leader)
-
-    def needs_owner(self, shard: ShardKey, record: ShardRecord) -> bool:
-        """Return whether the shard has work for an owner even while no client uses it."""
-        directory = self._env.directory
-        drained = directory.region_draining(self._env.region)  # only an owner that serves can hand a shard over
-        drained = drained or directory.is_draining(record.primary)
-        queue = directory.metadata(shard)
-        if queue is not None and queue.shards > 1:
-            return True
-        has_schedule = queue is not None and any(name.startswith(SCHEDULE_PREFIX) for name in queue.attributes)
-        return drained or has_schedule or self.repair.is_needed(shard, record) or self.growth.is_due(shard, record)
 
     def load(self) -> ManagerLoad:
         """What other managers need to know of this one to balance owners and nodes."""

@@ -36,7 +36,7 @@ class ReplicaMoves:
 
     def begin(self, shard: ShardKey, gap: Gap, why: str) -> None:
         if shard not in self._cluster.ownership.owners:
-            self._cluster.ownership.take_if_due(shard)  # it was never used
+            self._cluster.ownership.take_if_due(shard)  # it is new
         self.under_way[shard] = _Move(gap, self._env.now.monotonic_ms)
         self._env.log(ReplicaMove(shard, gap.source, gap.target, gap.cause, why, MoveStage.BEGUN))
 

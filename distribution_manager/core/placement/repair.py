@@ -118,12 +118,6 @@ class Repair:
             record.outside and (record.learner or retirement.to_retire(record))
         )
 
-    def is_needed(self, shard: ShardKey, record: ShardRecord) -> bool:
-        """Whether the shard's owner has to change the replica set, or to clean up former replicas."""
-        return self.is_wrong(shard, record) or (
-            bool(record.outside) and self._env.directory.metadata(shard) is not None
-        )
-
     def is_wrong(self, shard: ShardKey, record: ShardRecord) -> bool:
         """Whether the replica set has to change."""
         metadata = self._env.directory.metadata(shard)

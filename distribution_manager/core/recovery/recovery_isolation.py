@@ -156,7 +156,7 @@ class Recoveries:
     # --- an etcd that is empty -------------------------------------------------------------------------------------
 
     def before_snapshot(self, snapshot: Snapshot) -> None:
-        """Keeps the directory if an empty etcd is about to replace it: no log has access keys or unused queues."""
+        """Keeps the directory if an empty etcd is about to replace it: no log has access keys or the newest queues."""
         directory = self._env.directory
         self._lost_revocations.update(directory.revoked)
         had_contents = directory.queues or directory.access_keys or directory.operators

@@ -135,7 +135,6 @@ def test_queues_without_shadows_and_queues_that_were_never_used_move_too(nodes: 
         world.add_queue(nodes, used=used)
     world.add_node("a2", "a")
     world.wait(lambda: world.counts("a", "a2") == [2, 2])
-    assert len(world.managers["m1"].owners) == (4 if used else 2)
     world.drive(dict.fromkeys(world.shards, 2), 500)
     world.check_messages()
 

@@ -81,7 +81,7 @@ def test_neither_a_wrong_clock_nor_a_longer_retention_makes_a_former_record_coun
 
 
 @pytest.mark.medium
-def test_a_question_for_the_counts_brings_the_record_of_a_queue_without_an_owner_back() -> None:
+def test_the_record_of_a_queue_without_an_owner_comes_back_without_a_request() -> None:
     """The restored etcd names an owner that lives, but has handed the queue over since. The next owner was stopped."""
     world = World(managers=2)
     world.ask(Send([Content("x")]))
@@ -93,10 +93,6 @@ def test_a_question_for_the_counts_brings_the_record_of_a_queue_without_an_owner
     world.run(1_000)
     world.crash("m2")
     world.etcd.restore(backup)
-    world.run(60_000)
-    assert stored(world).version == 1, "nobody has asked for the queue"
-    _, _, summary = world.ask(None, within_ms=9_000)
-    assert summary is not None
-    assert summary.settings_version == 2, "so an edit of the former record is refused"
-    world.run(5_000)
+    assert stored(world).version == 1
+    world.run(10_000)
     assert (stored(world).attributes, stored(world).version) == ({"MessageRetentionPeriod": "3600"}, 3)
