@@ -31,6 +31,21 @@ ROOT = Path(__file__).parents[2]
 
 MUTATIONS = (
     Mutation(
+        "an unused queue gets no owner",
+        f"{MANAGER}/ownership.py",
+        "if known is None or shard in self.owners or self._leaves_alone(shard, known[0]):",
+        "if known is None or known[0].owner == self._env.me or self._leaves_alone(shard, known[0]) "
+        "or shard in self.owners:",
+        "swarm",
+    ),
+    Mutation(
+        "an idle owner misses a node's return",
+        f"{MANAGER}/ownership.py",
+        "self.tell(self._untold.pop() for _ in range(min(count, len(self._untold))))",
+        "self._untold.clear()",
+        "swarm",
+    ),
+    Mutation(
         "a repeated send is throttled", f"{MANAGER}/routing/flow_control.py", "not request.repeated and ", "", "swarm"
     ),
     Mutation(

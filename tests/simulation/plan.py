@@ -14,6 +14,7 @@ import msgspec
 from distribution_manager.core.limits import BALANCE_AFTER_MS_DEFAULT
 from distribution_manager.core.shard.sequencer import UNIX_STEP_MS
 from shadow_nodes.storage.log.segments import BLOCK_BYTES
+from shadowq.protocol.topics import TOPIC_PREFIX
 from shadowq.protocol.versions import NEWEST, OLDEST_PEER
 from tests.cluster.loop import MS, SECOND
 from tests.simulation import swarm
@@ -111,6 +112,7 @@ FILE_PROFILES = ("all", "nodes", "disks", "deep", "deep", "tails", "healing", "r
 """The profile ``files`` is one of these, on the store of production."""
 PAUSE_PROFILES = ("all", "shards", "shards", "calm-shards", "etcd", "locks", "restored", "outages", "async", "tasks")
 PAUSES_CHANCE, WORKFLOWS_CHANCE, SHORT_LOGS_CHANCE, BIT_ROT_CHANCE = 0.2, 0.5, 0.4, 0.5
+IDLE_QUEUES_CHANCE = 0.4
 UPGRADE_CHANCE = 0.25
 """Such a run begins at the last release's version, and an operator finishes the upgrade under load."""
 BIT_ROT_PROFILES = ("all", "nodes", "deep", "tasks", "disks", "tails")
@@ -206,6 +208,8 @@ class Plan(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
     """The region of etcd's first leader. "": etcd belongs to no region, and TCP recovers from a cut without backoff."""
     connections_max: float = inf
     """Of each manager. It bounds the calls that wait for a full path."""
+    idle_queues: list[dict[str, Any]] = []
+    """No client uses them once the faults begin: see idle_queues.py."""
 
     @property
     def is_judged_by_logs(self) -> bool:
@@ -219,12 +223,25 @@ def make_plan(seed: int, profile: str = "all") -> Plan:
         plan = _with_workflows(plan, Random(f"workflows {seed}"))
     if profile == "swarm" and swarm.happens("pauses", seed, PAUSES_CHANCE):
         plan.pauses = plan.flows is None and plan.topics is None
+    if profile == "swarm" and swarm.happens("idle queues", seed, IDLE_QUEUES_CHANCE):
+        plan.idle_queues = _idle_queues(plan, Random(f"idle {seed}"))
     if plan.promises_success:
         plan.visible_ms_min = _receive_ms(plan)
     stored = Random(f"stored {seed} {profile}")
     if not (plan.flows and plan.flows.large) and stored.random() < 0.3:  # all bodies are referred to, not held
         plan.bounds |= {"large_bytes": 1, "outbox_kept_bytes": 0, "outbox_encoded_bytes": stored.choice((0, 1 << 22))}
     return _with_upgrade(plan, Random(f"last upgrade {seed} {profile}"))
+
+
+def _idle_queues(plan: Plan, random: Random) -> list[dict[str, Any]]:
+    """One gets a few messages before the faults, and one is never used."""
+    kinds = [("idle", {}), ("idle.fifo", {"FifoQueue": "true"}), *[("idle-shards", {"Shards": "2"})] * plan.shards]
+    used = kinds.pop(random.randrange(len(kinds)))
+    unused = random.choice([*kinds, (f"{TOPIC_PREFIX}idle", {})])
+    return [
+        {"name": name, "factor": 2, "attributes": attributes, "messages": messages}
+        for (name, attributes), messages in ((used, random.randint(1, 5)), (unused, 0))
+    ]
 
 
 def _receive_ms(plan: Plan) -> int:

@@ -42,6 +42,7 @@ from tests.simulation.flows.clients import FlowClient
 from tests.simulation.flows.flows import Flows
 from tests.simulation.flows.payloads import scaled_bounds
 from tests.simulation.history import History, Op, QueueFacts
+from tests.simulation.idle_queues import IdleQueues
 from tests.simulation.manager_process import ManagerProcess
 from tests.simulation.node_process import NodeProcess
 from tests.simulation.outages.members import Members
@@ -131,6 +132,7 @@ class World(Chance):
         """The manager that all receives go to. None: any."""
         self.etcd_factor = 1.0
         self.etcd_loss = 0.0
+        self.idle = IdleQueues(self)
         self._closer = None if plan.tasks is None else Closer(self, plan.tasks)
         self._reached: dict[str, int] = {}
         self._flows = None if plan.flows is None else Flows(self, plan.flows)
@@ -193,6 +195,10 @@ class World(Chance):
             for item in self.cluster.list_prefix_always("meta/")
         }
 
+    def queues_in_use(self) -> dict[str, QueueMetadata]:
+        """By queue id: all but the plan's idle queues, which clients leave alone."""
+        return {key: queue for key, queue in self.metadata().items() if queue.name not in self.idle.messages}
+
     def records(self) -> dict[str, ShardRecord]:
         return {
             item.key.removeprefix("shards/"): decode_record(ShardRecord, item.key, item.value)
@@ -237,6 +243,7 @@ class World(Chance):
             self.loop.run(self.loop.now_us + 100 * MS)
         self.names = [queue["name"] for queue in self.plan.queues if not queue["name"].startswith("d")]
         self.names += [queue["name"] for queue in self.plan.queues if queue["name"].startswith("d")][:1]
+        self.idle.create()
         self._start_clients(plain)
         faults = self.faults = Faults(self)
         self.loop.run(self.loop.now_us + self.plan.load_us)
@@ -336,11 +343,11 @@ class World(Chance):
                 if held.quarantined:
                     return f"{shard}: {held.quarantined}"
                 ends[node.name] = held.committed.seq
-                if held.machine.messages():
+                if held.machine.messages() and queues[queue_id_of(shard)].name not in self.idle.messages:
                     return f"{shard}: {held.machine.messages()} messages left on {node.name}"
             if len(set(ends.values())) != 1:
                 return f"{shard}: replicas end at {ends}"
-        parts = (part for part in (self._layouts, self._travels, self.verdicts) if part)
+        parts = (part for part in (self._layouts, self._travels, self.idle, self.verdicts) if part)
         return next(filter(None, (part.unsettled() for part in parts)), "")
 
     def _wrong_set(self, shard: str, record: ShardRecord, queue: QueueMetadata) -> str:

@@ -27,7 +27,7 @@ class Flows:
         world.cluster.listeners.append(self._look)
 
     def _look(self) -> None:
-        queues = {queue.home: queue for queue in self._world.metadata().values()}
+        queues = {queue.home: queue for queue in self._world.queues_in_use().values()}
         for shard, queue in queues.items():
             life = self._lives.setdefault(shard, Life(queue.name, self._world.loop.now_us))
             life.policies[queue.version] = (redrive_policy(queue.attributes.get("RedrivePolicy", "")) or ("", 0))[0]

@@ -33,7 +33,7 @@ class Topics:
             client.start()
 
     def _look(self) -> None:
-        queues, facts, now_us = self._world.metadata(), self._facts, self._world.loop.now_us
+        queues, facts, now_us = self._world.queues_in_use(), self._facts, self._world.loop.now_us
         for queue_id, queue in queues.items():
             facts.lives.setdefault(queue_id, Life(queue.name, tuple(queue.shard_keys), now_us))
             if is_topic(queue.name) and not (facts.written and facts.written[-1][1] == queue):
