@@ -2,7 +2,6 @@
 
 Model: such a manager would hear of no changed attribute, no new dead-letter queue and no deletion, and could replace no
 replica. It stays ready and forwards its clients' requests, since no message operation needs etcd.
-It cannot offer a new shard that it has not opened, and may not even know of it. So the others send a request there.
 Invariants:
 - An outage or an election of etcd itself moves no shard.
 - No shard goes to a manager that would lose it again for slowness. If the region of etcd's leader is slow, its manager
@@ -43,11 +42,8 @@ class EtcdLoss:
         self._ahead_since_ms: dict[ManagerProcess, int] = {}
         self._scan = ShardScan()
         self._sweep_began_ms = 0
-        self._new_shards_scan = ShardScan()
-        self._asked_ms = 0
 
     def tick(self) -> None:
-        self._ask_for_new_shards()
         ahead, now_ms = self._managers_ahead(), self._env.now.monotonic_ms
         if not ahead or (self._scan.at_start and now_ms - self._sweep_began_ms < SWEEP_INTERVAL_MS):
             return
@@ -55,18 +51,6 @@ class EtcdLoss:
             self._sweep_began_ms = now_ms
         for shard in self._scan.take(self._ownership.owners, HANDOFFS_PER_TICK_MAX):
             self._offer(shard, ahead)
-
-    def _ask_for_new_shards(self) -> None:
-        """A manager without a lease loses a shard if it turns a request down: see Ownership.disowned."""
-        env, now_ms = self._env, self._env.now.monotonic_ms
-        without_lease = env.links.managers.keys() - env.directory.managers.keys() if env.registered else ()
-        if not without_lease or (self._new_shards_scan.at_start and now_ms - self._asked_ms < SWEEP_INTERVAL_MS):
-            return
-        self._asked_ms = now_ms
-        for shard in self._new_shards_scan.take(env.directory.shards, HANDOFFS_PER_TICK_MAX):
-            epoch, owner = env.directory.epoch_and_owner(shard)
-            if epoch <= 1 and owner is not None and owner.manager in without_lease:
-                self._router.send(shard, None, lambda *_: None)
 
     def _managers_ahead(self) -> dict[ManagerProcess, View]:
         """Those that have had etcd for ETCD_ELECTION_MS, while this one has not."""

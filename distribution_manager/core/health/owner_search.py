@@ -4,6 +4,7 @@ Model: a request may wait for a shard whose record this manager lacks, or for a 
 At each tick, all linked managers are asked about such shards. They answer from their copies of etcd or their claims.
 When a link opens, that manager is asked about the shards that etcd still gives to our process from before a restart.
 A manager with impaired links asks about the shards that its requests wait for: no replica may tell it of a successor.
+A scan sends a request to each owner that may not serve its shard, since an idle shard has no client to find that out.
 Invariant: an answer is only a hint where to send requests. No healthy owner gives a shard up because of it.
 """
 
@@ -13,8 +14,12 @@ from distribution_manager.core.failover.succession import may_have_successor, mu
 from distribution_manager.core.manager_messages import Owners, WhoOwns
 from distribution_manager.core.ownership import Ownership
 from distribution_manager.core.routing.router import Router
+from distribution_manager.core.shard_scan import ShardScan
 from distribution_manager.core.work import ReplyTo
 from shadowq.protocol.commands import ShardKey
+
+PROBE_INTERVAL_MS = 2_000
+"""The scan asks no owner again sooner."""
 
 
 class OwnerSearch:
@@ -22,8 +27,11 @@ class OwnerSearch:
         self._env = env
         self._router = router
         self._ownership = ownership
+        self._scan = ShardScan()
+        self._sweep_began_ms = 0
 
     def tick(self) -> None:
+        self._probe_owners()
         is_impaired = bool(self._env.links.report_of(self._env.me).impaired)
         shards = self._router.busy_shards() if is_impaired else self._router.due_shards()
         wanted = dict.fromkeys([*shards, *sorted(self._router.peers.turned_down)])
@@ -31,6 +39,26 @@ class OwnerSearch:
         self._ask(WhoOwns(list(filter(self._is_in_doubt, wanted))))
         if is_impaired:
             self._ask(WhoOwns(list(filter(self._is_impaired, wanted)), are_stuck=True))
+
+    def _probe_owners(self) -> None:
+        """An owner that turns the request down is replaced: see Ownership.disowned."""
+        env, now_ms = self._env, self._env.now.monotonic_ms
+        if env.directory.age_ms or (self._scan.at_start and now_ms - self._sweep_began_ms < PROBE_INTERVAL_MS):
+            return
+        if self._scan.at_start:
+            self._sweep_began_ms = now_ms
+        for shard in filter(
+            self._may_be_unserved, self._scan.take(env.directory.shards, env.idleness.shards_per_tick())
+        ):
+            self._router.send(shard, None, lambda *_: None)
+
+    def _may_be_unserved(self, shard: ShardKey) -> bool:
+        """A claim that etcd lacks may have been given up. A manager without a lease cannot lock a new shard."""
+        env, (epoch, owner) = self._env, self._env.directory.epoch_and_owner(shard)
+        if owner is None or shard in self._ownership.owners:
+            return False
+        cannot_lock = epoch <= 1 and owner.manager not in env.directory.managers and env.registered
+        return (cannot_lock or self._ownership.claimant(shard) is not None) and owner in running_managers(env)
 
     def _ask(self, question: WhoOwns) -> None:
         if question.shards:

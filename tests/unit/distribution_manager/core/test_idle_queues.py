@@ -69,6 +69,18 @@ def test_a_manager_takes_a_shard_again_if_a_restored_etcd_names_it_and_the_later
     world.wait(lambda: has_all_votes(world, shard))
 
 
+def test_a_manager_takes_its_shard_again_if_a_rival_has_given_up_its_claim() -> None:
+    world = CrowdedWorld()
+    shard = world.add_queue()
+    world.run(1_000)
+    first, rival = world.managers["m1"].core, world.managers["m2"].core.env.me
+    first.ownership.owners[shard].lose()
+    world.managers["m1"].step(lambda: None)
+    first.directory.hint(shard, world.record_of(shard).epoch + 1, rival)
+    world.replace_store("b")
+    world.wait(lambda: has_all_votes(world, shard))
+
+
 def test_a_new_queue_is_opened_although_its_first_owner_has_lost_etcd() -> None:
     world = CrowdedWorld()
     first = world.managers["m1"]
