@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from distribution_manager.core.cleanup import deleted_queue_cleanup
-from distribution_manager.core.etcd.records import Tombstone, encode_record, tombstone_key
+from distribution_manager.core.etcd.records import Tombstone, encode_record, meta_key, shard_record_key, tombstone_key
 from distribution_manager.core.etcd.transactions import Put, Remove, Transaction
 from distribution_manager.core.limits import SHARD_LISTS_INTERVAL_MS, TOMBSTONE_KEPT_MS, TOMBSTONE_KEPT_MS_MIN
 from distribution_manager.core.manager_messages import Verdict
@@ -21,7 +21,8 @@ OTHER_ID = f"{8:016x}"
 def delete(world: World, queue_id: str, age_ms: int) -> None:
     deleted_ms = world.managers["m1"].now().clock_ms - age_ms
     tombstone = Tombstone(name="q", deleted_ms=deleted_ms, replicas=("a", "b", "c"))
-    world.etcd.transact(Transaction([], [Put(tombstone_key(queue_id), encode_record(tombstone))]))
+    records = Remove(meta_key(queue_id)), Remove(shard_record_key(f"{queue_id}/0"))
+    world.etcd.transact(Transaction([], [*records, Put(tombstone_key(queue_id), encode_record(tombstone))]))
 
 
 def test_etcd_does_not_grow_with_each_deletion() -> None:
