@@ -57,8 +57,11 @@ class OwnerSearch:
         env, (epoch, owner) = self._env, self._env.directory.epoch_and_owner(shard)
         if owner is None or shard in self._ownership.owners:
             return False
-        cannot_lock = epoch <= 1 and owner.manager not in env.directory.managers and env.registered
-        return (cannot_lock or self._ownership.claimant(shard) is not None) and owner in running_managers(env)
+        if self._ownership.claimant(shard) is not None:
+            return owner in running_managers(env)
+        # without a link, the request could depose an owner that serves: see Ownership.unreached
+        lacks_lease = env.registered and owner.manager not in env.directory.managers
+        return epoch <= 1 and lacks_lease and env.links.reachable(owner)
 
     def _ask(self, question: WhoOwns) -> None:
         if question.shards:
