@@ -10,7 +10,13 @@ from itertools import batched
 
 from msgspec.structs import replace
 
-from shadow_nodes.core.logged_outcomes import chunks_of, first_happened, outcomes_between, without_arrivals
+from shadow_nodes.core.logged_outcomes import (
+    chunks_of,
+    first_happened,
+    identities_in,
+    outcomes_between,
+    without_arrivals,
+)
 from shadow_nodes.core.machine import log_versions
 from shadow_nodes.core.replica import Replica
 from shadow_nodes.core.replica_checkpoints import expire_log
@@ -107,10 +113,13 @@ def _search(replica: Replica, asked: Search) -> Iterator[SearchStep]:
     retained = replica.retained
     up_to_seq = min(asked.up_to_seq or replica.durable_seq, replica.durable_seq)
     first_seq = retained.seq_before(asked.since_ms, up_to_seq) if asked.since_ms else 0
-    span = SPAN_ENTRIES_MIN
+    span, places = SPAN_ENTRIES_MIN, {identity: place for place, identity in enumerate(asked.messages)}
     while (seq := max(first_seq, _start_seq(replica), up_to_seq - span)) < up_to_seq:
         chunks = retained.chunks(seq, up_to_seq)
-        if not asked.needles:
+        if places:
+            for chunk in chunks:
+                yield [places.pop(one) for one in places.keys() & identities_in(chunk)], up_to_seq
+        elif not asked.needles:
             yield from _with_text(replica, chunks, asked, seq, up_to_seq)
         yield _with_needles(chunks, asked.needles, seq, up_to_seq)[::-1], (up_to_seq := seq)
         is_light = sum(map(len, chunks)) <= STEP_BYTES_MAX

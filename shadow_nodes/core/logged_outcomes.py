@@ -25,7 +25,7 @@ from shadowq.protocol.commands import (
     Result,
     Statuses,
 )
-from shadowq.protocol.history import NO_IDENTITY, OF_ENTRY, Fate, Happened
+from shadowq.protocol.history import NO_IDENTITY, OF_ENTRY, Fate, Happened, Identity
 from shadowq.protocol.limits import KIB
 from shadowq.protocol.log_pages import EntryOutcomes, Given, OperationOutcome
 
@@ -136,6 +136,12 @@ def first_happened(chunks: Iterable[bytes], after_seq: int) -> Happened | None:
             if seq > after_seq:
                 return outcomes[0][1] if isinstance(outcomes[0][1], Happened) else None
     return None
+
+
+def identities_in(chunk: bytes) -> set[Identity]:
+    """Return the ids of the messages that have an event. Raises msgspec.MsgspecError."""
+    firsts = (outcomes[0][1] for _, outcomes in _decode(chunk))
+    return {event[2] for one in firsts if isinstance(one, Happened) for event in one.events}
 
 
 @lru_cache(maxsize=CHUNKS_CACHED_MAX)

@@ -433,6 +433,8 @@ class Accept(Value, frozen=True, tag=10):
 
 
 DATABASE_PREFIX = "database/"
+NEWEST_ROW = "rows/newest"
+"""Among the sources of its Accepts, a shard keeps the time of the newest row that it has taken under this name."""
 
 
 class AcceptRows(Accept, frozen=True, tag=27):
@@ -440,9 +442,12 @@ class AcceptRows(Accept, frozen=True, tag=27):
 
     ``stamps`` has that of the batch before, and then its own (relaying.py). The result is ``Reached``. A topic answers
     with ``Outdated`` if the recipients were chosen by a ``topic_version`` that is older than its own.
+    ``unix_ms`` is the present on the database's clock, and a row's ``sent_ms`` is its insert. A source's first batch
+    ends the source that it ``replaces``.
     """
 
     topic_version: int = 0
+    replaces: str = ""
 
 
 class Undo(Accept, frozen=True, tag=28):

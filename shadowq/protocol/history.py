@@ -53,6 +53,8 @@ class Fate(enum.IntEnum):
     """The key is the version of the queue's record."""
     BEGUN = 12
     """The shard was upgraded, and earlier entries have no events."""
+    DEDUPLICATED = 13
+    """Since version 7: the row of a database with this id was a duplicate of the message with this key."""
 
 
 Event = tuple[Fate, int, Identity, str]
@@ -79,12 +81,14 @@ class Search(Value, frozen=True):
     """Asks for the entries whose outcomes have one of the ``needles``, or else that bring a message for ``filter``.
 
     The search goes backwards from ``up_to_seq``, or from the end if that is 0, to the first entry at ``since_ms``.
+    Since version 7 it can ask which of some ``messages`` have events. The finds are then places in that list.
     """
 
     needles: list[bytes]
     filter: Filter
     up_to_seq: Number = 0
     since_ms: Number = 0
+    messages: list[Identity] = []
 
 
 class Searched(Value, frozen=True):

@@ -24,6 +24,11 @@ NEWEST = 7
 
 # --- version 7 -------------------------------------------------------------------------------------------------------
 
+CLUSTER_IDS = 7
+"""The cluster has an id (ClusterVersion.cluster_id), by which a database's outbox knows the cluster that it feeds."""
+DATED_ROWS = 7
+"""Deduplication counts from a row's insert, and shards tell which rows they may have had (commands/relayed_rows.py)."""
+
 
 class WrongReleaseError(ProtocolError):
     """The peer's release cannot work at the cluster's version. The text says what to start there."""

@@ -186,6 +186,8 @@ class Life:
             if fate is Fate.RENAMED:
                 found = [one[2] for one in logged.events if one[:2] == (Fate.ARRIVED, key)]
                 self.story.leads.append(Lead(self.queue.name, tuple(found), logged.entry.unix_ms))
+            elif fate is Fate.DEDUPLICATED:
+                yield "came from a database's outbox, and was a duplicate"
             elif fate is Fate.REPORTED:
                 yield self._reported(logged, key)
             elif fate is Fate.DELETED:

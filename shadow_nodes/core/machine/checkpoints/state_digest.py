@@ -62,6 +62,7 @@ FORMER_FIELDS: dict[int, dict[type, int]] = {
     3: _FIELDS_OF_VERSION_4 | {Received: 10},
     4: _FIELDS_OF_VERSION_4,
     5: _FIELDS_OF_VERSION_5,
+    6: {Duplicate: 7},
 }
 """How many fields these had at each version. Later ones are not in its digests."""
 

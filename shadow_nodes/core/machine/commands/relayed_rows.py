@@ -4,6 +4,7 @@ Invariants: a batch is taken once, and only directly after the batch before it. 
 of its rows are stored. A row whose id the shard still knows adds nothing.
 A source's first batch stores no row. Otherwise a relay that had been frozen since then could store its rows in a queue
 that was created again.
+Since version 7, no row that the shard has taken was inserted after NEWEST_ROW, and each has an event in the history.
 """
 
 from hashlib import blake2b
@@ -14,11 +15,14 @@ from shadow_nodes.core.machine import size_limits
 from shadow_nodes.core.machine.commands import sending
 from shadow_nodes.core.machine.idempotency.call_log import SentItem
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.tasks import names, status
+from shadow_nodes.core.machine.tasks import enqueue, names, status
+from shadowq.protocol import versions
 from shadowq.protocol.commands import (
     DATABASE_PREFIX,
     FINGERPRINT_BYTES,
+    NEWEST_ROW,
     AcceptRows,
+    Content,
     OutboxMessage,
     Published,
     Reached,
@@ -26,6 +30,7 @@ from shadowq.protocol.commands import (
     Send,
     Sent,
 )
+from shadowq.protocol.history import Fate, Identity
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.log_pages import Repeated
 
@@ -41,7 +46,10 @@ def accept_rows(state: State, command: AcceptRows) -> tuple[Reached, Sent | Repe
     outcomes: list[SentItem] = [Refusal.SKIPPED] * len(command.messages)
     if present != (after_stamp if after else 0):
         return Reached(position, 0, diverged=present != stamp), Repeated() if present == stamp else Sent(outcomes)
+    is_dated = state.version >= versions.DATED_ROWS
     if not after:
+        if is_dated and command.replaces in accepted.last:  # A copy that still uses it must check its rows, too.
+            accepted.take(command.replaces, accepted.last[command.replaces], state.now_ms, stamp)
         _make_room(state)
     position, new = max(after, 1), list[bytes]()
     for place, message in enumerate(command.messages):
@@ -51,9 +59,12 @@ def accept_rows(state: State, command: AcceptRows) -> tuple[Reached, Sent | Repe
         if not is_known and status.look_up(state, row_id, message.content.group_id) is None:
             if size_limits.is_reached(state):
                 break
-            outcomes[place] = _, stored_as = _store(state, message)
+            outcomes[place] = key, stored_as = _store(state, message, is_dated * (command.unix_ms - message.sent_ms))
             if stored_as != message.message_id:
                 names.add_alias(state, row_id, message.content.group_id, stored_as)
+                state.table.events += [(Fate.DEDUPLICATED, key, message.message_id, "")] * is_dated
+            if is_dated and message.sent_ms > accepted.last_of(NEWEST_ROW):
+                accepted.take(NEWEST_ROW, message.sent_ms, state.now_ms)
             new.append(mark)
         position = message.number
     if new:
@@ -62,16 +73,40 @@ def accept_rows(state: State, command: AcceptRows) -> tuple[Reached, Sent | Repe
     return Reached(position, len(new)), Sent(outcomes)
 
 
-def _store(state: State, message: OutboxMessage) -> tuple[int, tuple[int, int, int]]:
+def _store(state: State, message: OutboxMessage, age_ms: int) -> tuple[int, tuple[int, int, int]]:
     """Return the message's key and id, or those of the message which it duplicates."""
     content, (session, counter, index) = message.content, message.message_id
     if message.heading is not None:
         content = Published(*astuple(content), recipients=message.recipients, heading=message.heading)
     if state.settings.fifo:
-        (sent,) = sending.send_fifo(state, Send([content]), session, counter, index).messages
+        (sent,) = sending.send_fifo(state, Send([content]), session, counter, index, age_ms=age_ms).messages
         assert isinstance(sent, tuple), "managers give each row a group and a deduplication id"
         return sent
+    unique_key = content.task.unique_key if content.task else ""
+    if age_ms and unique_key and state.settings.rules.unique_ms and not enqueue.is_exclusive(state, unique_key):
+        return _store_with_timed_key(state, content, message.message_id, (content.group_id, unique_key), age_ms)
     return sending.send_one(state, content, message.message_id)
+
+
+def _store_with_timed_key(
+    state: State, content: Content, identity: Identity, scoped: tuple[str, str], age_ms: int
+) -> tuple[int, Identity]:
+    """The key's time counts from the row's insert. Its timer does not, so that other old rows still meet the key."""
+    enqueue.need_task_mode(state, content)
+    index, unique_ms = state.index, state.settings.rules.unique_ms
+    until_ms, former = max(state.now_ms - age_ms + unique_ms, 1), index.unique.get(scoped)
+    if former and not former[2]:  # It took the key before the queue had a time for keys.
+        return sending.send_one(state, content, identity)
+    if former and abs(until_ms - former[2]) < unique_ms:
+        names.name_duplicate(state, content, former[1])
+        return former[:2]
+    index.unique.pop(scoped)
+    stored = sending.send_one(state, content, identity)
+    if former and former[2] > until_ms:  # The newer holder stays protected, and its timer is still there.
+        index.unique.put(scoped, former)
+    elif index.unique.get(scoped):
+        index.unique.put(scoped, (*stored, until_ms))
+    return stored
 
 
 def _make_room(state: State) -> None:

@@ -148,7 +148,9 @@ def _first_delivery(state: State, content: Content) -> Delivery:
     return Delivery(0, 0, 0, state.now_ms + min(delay_ms, VISIBILITY_TIMEOUT_MAX_MS)) if delay_ms > 0 else FRESH
 
 
-def send_fifo(state: State, command: Send, session: int, counter: int, first_index: int = 0) -> Sent:
+def send_fifo(
+    state: State, command: Send, session: int, counter: int, first_index: int = 0, *, age_ms: int = 0
+) -> Sent:
     state.duplicates.sweep(state.now_ms, SWEPT_PER_SEND_MAX)
     batch: dependencies.Batch = []
     outcomes: list[SentItem] = []
@@ -161,7 +163,7 @@ def send_fifo(state: State, command: Send, session: int, counter: int, first_ind
             outcomes.append(Refusal.DEDUPLICATION_ID_MISSING)
             continue
         call = fifo_deduplication.call_of(state, command, index - first_index)
-        duplicate = fifo_deduplication.original_of(state, content, name, call, logs=True)
+        duplicate = fifo_deduplication.original_of(state, content, name, call, logs=True, age_ms=age_ms)
         if isinstance(original := duplicate or _holder_of_exclusive_key(state, content), tuple):
             if original[0] >= state.table.purged_below:  # After a purge, a newer task may have the name.
                 names.name_duplicate(state, content, original[1])
@@ -169,7 +171,7 @@ def send_fifo(state: State, command: Send, session: int, counter: int, first_ind
             continue
         message_id = (session, counter, index)
         key = _add(state, content, message_id, batch)
-        fifo_deduplication.remember(state, content, name, (key, message_id), call)
+        fifo_deduplication.remember(state, content, name, (key, message_id), call, age_ms=age_ms)
         outcomes.append((key, message_id))
     dependencies.link(state, batch)
     return Sent(outcomes)

@@ -22,12 +22,16 @@ class WindowRecord(msgspec.Struct, array_like=True, eq=False, gc=False):
 
 
 class Duplicate(WindowRecord, array_like=True, eq=False, gc=False):
-    """A FIFO send: repeats of it add no message. ``number`` is the message's key. ``call``: since version 6."""
+    """A FIFO send: repeats of it add no message. ``number`` is the message's key. ``call``: since version 6.
+
+    Since version 7, ``age_ms`` is how long the message had waited in a database's outbox.
+    """
 
     session: int
     counter: int
     index: int
     call: bytes | None = None
+    age_ms: int = 0
 
     @property
     def outcome(self) -> tuple[int, tuple[int, int, int]]:

@@ -2,6 +2,7 @@
 
 Model: a purge frees the ids for new calls. Since version 6 their records stay, and name the call that has made them.
 A call's outcome goes to the call log only if no record tells it: it was a duplicate, or a newer record has its id.
+A database's row counts as sent ``age_ms`` before it arrives, so two sends are duplicates only if their times are close.
 Invariant: within the window, all attempts of a call get the same outcome for an id, whatever is purged between them.
 """
 
@@ -29,27 +30,29 @@ def call_of(state: State, command: Send, place: int) -> bytes | None:
     return b"" if call == NO_FINGERPRINT else call
 
 
-def original_of(state: State, content: Content, name: str, call: bytes | None, *, logs: bool) -> SentItem | None:
+def original_of(
+    state: State, content: Content, name: str, call: bytes | None, *, logs: bool, age_ms: int = 0
+) -> SentItem | None:
     """After a change of DeduplicationScope, ids from before still count, in their old scope. Version 1 forgets them.
 
     ``logs``: the call gets this outcome.
     """
     per_group = state.settings.deduplication_scope_group
-    original = _original(state, _scoped(content, name, per_group), call, logs)
+    original = _original(state, _scoped(content, name, per_group), call, logs, age_ms)
     is_mixed = state.now_ms < state.scopes_mixed_until_ms and state.version >= log_versions.SQS_DEDUPLICATION
-    return (
-        _original(state, _scoped(content, name, not per_group), call, logs) if is_mixed and not original else original
-    )
+    if is_mixed and not original:
+        return _original(state, _scoped(content, name, not per_group), call, logs, age_ms)
+    return original
 
 
-def _original(state: State, scoped: str, call: bytes | None, logs: bool) -> SentItem | None:
+def _original(state: State, scoped: str, call: bytes | None, logs: bool, age_ms: int) -> SentItem | None:
     if (record := state.duplicates.get(scoped, state.now_ms)) is None or not is_needed(state, record):
         return None
     if call and call == record.call:
         return record.outcome
     if call and (found := state.call_log.find(_fingerprint(call, scoped), state.now_ms)):
         return found[0].sent_from(0, 1)[0]
-    if _is_purged(state, record):
+    if _is_purged(state, record) or abs(_later_by_ms(state, age_ms, record)) >= state.duplicates.length_ms:
         return None
     if logs:
         _log_outcome(state, call, record)
@@ -57,12 +60,24 @@ def _original(state: State, scoped: str, call: bytes | None, logs: bool) -> Sent
 
 
 def remember(
-    state: State, content: Content, name: str, sent: tuple[int, tuple[int, int, int]], call: bytes | None
+    state: State,
+    content: Content,
+    name: str,
+    sent: tuple[int, tuple[int, int, int]],
+    call: bytes | None,
+    *,
+    age_ms: int,
 ) -> None:
     scoped = _scoped(content, name, state.settings.deduplication_scope_group)
-    if (purged := state.duplicates.get(scoped, state.now_ms)) is not None:
-        _log_outcome(state, purged.call, purged)
-    state.duplicates.put(Duplicate(sent[0], scoped, state.now_ms, *sent[1], call))
+    if (former := state.duplicates.get(scoped, state.now_ms)) is not None:
+        if _later_by_ms(state, age_ms, former) < 0 and not _is_purged(state, former):
+            return  # The newer send must stay protected.
+        _log_outcome(state, former.call, former)
+    state.duplicates.put(Duplicate(sent[0], scoped, state.now_ms, *sent[1], call, age_ms))
+
+
+def _later_by_ms(state: State, age_ms: int, record: Duplicate) -> int:
+    return (state.now_ms - age_ms) - (record.began_ms - record.age_ms)
 
 
 def is_needed(state: State, record: Duplicate) -> bool:

@@ -63,7 +63,9 @@ def before_entry(state: State, entry: Entry) -> None:
     for _, group_id in _due(index.group_timers, now_ms, budget):
         priority_order.arrange(state, index.groups[group_id])
     for timer in _due(index.unique_timers, now_ms, budget):
-        index.unique.pop(index.unique_timers[timer])
+        scoped = index.unique_timers[timer]
+        if (holder := index.unique.get(scoped)) and holder[0] == timer[1]:  # A backdated key's timer may outlast it.
+            index.unique.pop(scoped)
         index.unique_timers.pop(timer)
     for ended in _due(index.ended_timers, now_ms - state.settings.rules.status_ms, budget):
         ended_tasks.review(state, ended)

@@ -8,27 +8,33 @@ from typing import Any
 from msgspec.structs import replace
 
 from shadow_nodes.core.machine import Machine
+from shadowq.protocol import versions
 from shadowq.protocol.commands import DATABASE_PREFIX, AcceptRows, Content, Entry, OutboxMessage, Published, Send
 from shadowq.protocol.ids import message_id, parts_of_id
 from tests.unit.shadow_nodes.core.machine.task_histories import RedriveHistories
 
 PAST_THE_CALL_LOG_MS = 360_000
+NOW_MS = 10**12
+"""The time on the database's clock at which each batch is sent."""
+AGES_MS = (0, 5, 900, 200_000, 400_000, 3_600_000)
 
 
-def row(number: int, content: Content) -> OutboxMessage:
+def row(number: int, content: Content, age_ms: int = 0) -> OutboxMessage:
     """A published content becomes a row for a topic."""
     identity = parts_of_id(f"{number:08x}-0000-8000-8000-0000000000ff")
     if not isinstance(content, Published):
-        return OutboxMessage(0, identity, content, 0, "")
+        return OutboxMessage(0, identity, content, NOW_MS - age_ms, "")
     plain = Content(*(getattr(content, name) for name in Content.__struct_fields__))
-    return OutboxMessage(0, identity, plain, 0, "", recipients=content.recipients, heading=content.heading)
+    return OutboxMessage(
+        0, identity, plain, NOW_MS - age_ms, "", recipients=content.recipients, heading=content.heading
+    )
 
 
 class Stream:
     """The batches of one source. It takes every batch to be stored, and each one's stamp is its place in the stream."""
 
     def __init__(self, name: str) -> None:
-        self.batches = [AcceptRows(DATABASE_PREFIX + name, [], after=0, stamps=((0, 0), (0, 1)))]
+        self.batches = [AcceptRows(DATABASE_PREFIX + name, [], NOW_MS, after=0, stamps=((0, 0), (0, 1)))]
         self.position = 1
 
     def next_batch(self, rows: list[OutboxMessage], topic_version: int = 0) -> AcceptRows:
@@ -66,7 +72,10 @@ class RowHistories(RedriveHistories):
         if chance.random() < 0.15:
             return chance.choice(stream.batches[-3:])
         rows = [self.new_row(content) for content in command.messages]
-        return stream.next_batch(rows + chance.choices(self.rows, k=chance.choice([0, 1, 2])))
+        rows += chance.choices(self.rows, k=chance.choice([0, 1, 2]))
+        if self.machine.version >= versions.DATED_ROWS:
+            rows = [replace(one, sent_ms=NOW_MS - chance.choice(AGES_MS)) for one in rows]
+        return stream.next_batch(rows)
 
     def new_row(self, content: Content) -> OutboxMessage:
         """As a manager does, it gives each row for a FIFO queue a deduplication id. Later tasks may wait for its id."""

@@ -111,7 +111,9 @@ def check_entry(state: State, entry: Entry, results: list[object], ready: int, d
 @pytest.mark.parametrize("seeds", SEEDS, ids=str)
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("version", "rows"), [(2, False), (5, False), (6, False), (6, True)], ids=["2", "5", "6", "rows"]
+    ("version", "rows"),
+    [(2, False), (5, False), (6, False), (6, True), (7, True)],
+    ids=["2", "5", "6", "rows", "dated rows"],
 )
 @pytest.mark.timeout(1200)
 def test_no_answer_depends_on_memory_or_restarts(
