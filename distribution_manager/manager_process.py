@@ -44,6 +44,7 @@ from distribution_manager.admin.monitoring.readiness import ManagerHealth
 from distribution_manager.admin.monitoring.relay_metrics import RelayMetrics
 from distribution_manager.admin.monitoring.requests_api import RequestsApi
 from distribution_manager.admin.monitoring.usage_api import UsageApi
+from distribution_manager.admin.operation_log.log_reader import search_step
 from distribution_manager.admin.operation_log.subscription_replays import run_replays
 from distribution_manager.admin.outage_deadlines import HeardPeers
 from distribution_manager.admin.queues.queue_settings import QueueSettingsApi
@@ -174,8 +175,8 @@ class Manager:
             config.arn_region, config.account_id, enforced=config.require_auth, behind_proxy=config.behind_tls_proxy
         )
         self.queues = QueueService(self.driver, self.records, access)
-        self.queues.consumers.window_s = config.consumer_window_s
-        self.queues.plain_records = self.records.plain
+        self.queues.consumers.window_s, self.queues.plain_records = config.consumer_window_s, self.records.plain
+        self.queues.search_history = partial(search_step, self._core, heard_peers)
         self._core.env.observers.on_dead_letters = self.queues.consumers.count_dead_letters
         self.metrics = Metrics(self.driver)
         text = "Copies and completion events that their queue did not get: the log says why"

@@ -7,11 +7,14 @@ Everybody sees the same queues here: see clusters.py.
 import asyncio
 import contextlib
 import secrets
+import zlib
 from collections import Counter
 from collections.abc import Callable, Mapping
+from functools import partial
 
 from distribution_manager.access.access_control import AccessControl
 from distribution_manager.access.principals import INTERNAL
+from distribution_manager.admin.operation_log.log_reader import search_step
 from distribution_manager.admin.operation_log.subscription_replays import run_replays
 from distribution_manager.coordination.memory_etcd import MemoryCoordination
 from distribution_manager.core.etcd.records import (
@@ -33,9 +36,13 @@ from distribution_manager.service.errors import NoSuchQueueError
 from distribution_manager.service.interrupted_deletions import finish_deletions
 from distribution_manager.service.keepers import run_keepers
 from distribution_manager.service.redrive_runner import run_redrives
+from shadow_nodes.core import history
 from shadow_nodes.core.node import NodeConfig, NodeCore
 from shadow_nodes.core.store_interface import ShardWrite
 from shadow_nodes.group_commit_driver import NodeDriver
+from shadowq.protocol.answers import decode_msgpack
+from shadowq.protocol.commands import encode
+from shadowq.protocol.history import Search, Searched
 from shadowq.protocol.ids import SESSION_BITS
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.log_pages import encode_page
@@ -86,18 +93,22 @@ class Cluster:
             settings.home if settings.separate_regions else None,
             joined(settings.queues).template,
         )
+        self.queues.search_history = partial(search_step, self.manager.core, _OwnLogs(self.node))
         sqs = SqsConfig(purge_interval_seconds=0)
         self.sqs = SqsEndpoint(self.queues, sqs, sibling=SnsApi(self.queues, regional=settings.separate_regions))
         self.looker = Browser(self.manager, self._coordination, access, core)
         self.browser = SqsEndpoint(self.looker, sqs)
         self._tasks: list[asyncio.Task[None]] = []
 
-    async def start(self) -> None:
-        """Returns once the declared queues and topics exist. Raises ConfigError if they cannot."""
+    async def start(self, port: int) -> None:
+        """Returns once the declared queues and topics exist. Raises ConfigError if they cannot.
+
+        To a database's outbox, it is the same cluster whenever it is started on this port.
+        """
         config = self.node.core.config
         incarnation = self._storage.store.identity.incarnation
         node = NodeRecord(node=NODE, region=config.region, address=NODE, incarnation=incarnation)
-        version = ClusterVersion(version=NEWEST)
+        version = ClusterVersion(version=NEWEST, cluster_id=zlib.crc32(repr((port, self._settings.home)).encode()))
         puts = [Put(node_key(NODE), encode_record(node)), Put(CLUSTER_VERSION_KEY, encode_record(version))]
         self._storage.records.transact(Transaction([], [*puts]))
         await self._coordination.start()
@@ -153,7 +164,7 @@ class NoMetrics:
 
 
 class _OwnLogs:
-    """Answers what a manager would ask a node over HTTP, for the replay of a topic."""
+    """Answers what a manager would ask a node over HTTP, for the replay of a topic and the inquiries of relays."""
 
     def __init__(self, node: NodeDriver) -> None:
         self._node = node
@@ -168,6 +179,12 @@ class _OwnLogs:
         body: bytes = b"",
         query: Mapping[str, str] | None = None,
     ) -> tuple[int, bytes]:
-        shard, asked = path.removeprefix("/replica/").removesuffix("/operations"), query or {}
-        page = self._node.query(self._node.core.page_for, shard, int(asked["after"]), int(asked["since_ms"]) or None)
+        (shard, _, route), asked, core = path.removeprefix("/replica/").rpartition("/"), query or {}, self._node.core
+        if shard not in core.replicas:
+            return 404, b""
+        if route == "search":
+            steps = history.search(replica := core.replicas[shard], decode_msgpack(body, Search))
+            finds = self._node.query(lambda: [one for found, _ in steps for one in found])
+            return (503, b"") if finds is None else (200, encode(Searched(finds, 0, core.horizon_ms(replica))))
+        page = self._node.query(core.page_for, shard, int(asked["after"]), int(asked["since_ms"]) or None)
         return (404, b"") if page is None else (200, encode_page(page))

@@ -52,9 +52,9 @@ class Clusters:
         self._changing = asyncio.Lock()
         """Held while the clock moves, and while a cluster starts: what it does then has deadlines, too."""
 
-    async def start(self) -> None:
+    async def start(self, port: int) -> None:
         """Returns once all queues exist that are declared or on disk. Raises ConfigError."""
-        settings = self._settings
+        settings, self._port = self._settings, port
         stored = [] if settings.data is None else stored_homes(settings.data, separate=settings.separate_regions)
         declared = [queue.home for queue in settings.queues if queue.home is not None]
         if not settings.separate_regions and (others := set(declared) - {settings.home}):
@@ -98,7 +98,7 @@ class Clusters:
     async def _started(self, settings: Settings) -> Cluster:
         cluster = Cluster(settings, self._clock, self._on_fatal)
         try:
-            await cluster.start()
+            await cluster.start(self._port)
         except BaseException:  # also if the client has hung up
             await cluster.stop()
             raise

@@ -43,7 +43,7 @@ class Server:
         with _listening("listen", listen):
             self._listener = await loop.create_server(self._clients, listen.host, listen.port, start_serving=False)
             self._clients.set_socket_options(self._listener.sockets)
-            await self.clusters.start()
+            await self.clusters.start(self._listener.sockets[0].getsockname()[1])
             await self._listener.start_serving()
         if self._settings.grpc_listen is not None:
             await self.serve_grpc(self._settings.grpc_listen)

@@ -308,6 +308,13 @@ groups:
         annotations:
           summary: 'Outbox {{ $labels.database }}: {{ $value }} rows have an error'
           runbook: docs/alerts.md#shadowqrelayrefused
+      - alert: ShadowQRelayHeld
+        expr: max by (database) (shadowq_relay_held_rows) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Outbox {{ $labels.database }}: {{ $value }} rows wait for a decision, since they may have been sent'
+          runbook: docs/alerts.md#shadowqrelayheld
       - alert: ShadowQRelayGap
         expr: max by (database) (shadowq_relay_gap_rows) > 0
         for: 1m
@@ -317,7 +324,10 @@ groups:
           runbook: docs/alerts.md#shadowqrelaygap
       - alert: ShadowQRelaySilent
         # max_over_time remembers what a restarted manager has forgotten
-        expr: time() - max by (database) (max_over_time(shadowq_relay_report_timestamp_seconds[1d])) > 120 < 86400
+        expr: >-
+          time() - max by (database) (max_over_time(shadowq_relay_report_timestamp_seconds[1d])) > 120 < 86400
+          unless max by (database) (max_over_time(shadowq_relay_forgotten_timestamp_seconds[1d]))
+          > max by (database) (max_over_time(shadowq_relay_report_timestamp_seconds[1d]))
         labels: {severity: critical}
         annotations:
           summary: 'Outbox {{ $labels.database }}: no relay has reported for {{ $value | humanizeDuration }}'

@@ -573,6 +573,30 @@ tests:
       - {alertname: ShadowQRelayRefused, eval_time: 6m}
       - {alertname: ShadowQRelayGap, eval_time: 6m}
 
+  - name: held rows alert, and an outbox that was forgotten is silent only after its next report
+    interval: 1m
+    input_series:
+      - {series: 'shadowq_relay_held_rows{database="shop",instance="m1"}', values: 18x3 0x3}
+      - {series: 'shadowq_relay_report_timestamp_seconds{database="gone",instance="m1"}', values: 0x11 720x10}
+      - {series: 'shadowq_relay_forgotten_timestamp_seconds{database="gone",instance="m2"}', values: _x5 300x3 stale}
+    alert_rule_test:
+      - alertname: ShadowQRelayHeld
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: warning, database: shop}
+            exp_annotations:
+              summary: 'Outbox shop: 18 rows wait for a decision, since they may have been sent'
+              runbook: docs/alerts.md#shadowqrelayheld
+      - {alertname: ShadowQRelayHeld, eval_time: 5m}
+      - {alertname: ShadowQRelaySilent, eval_time: 11m}
+      - alertname: ShadowQRelaySilent
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: critical, database: gone}
+            exp_annotations:
+              summary: 'Outbox gone: no relay has reported for 8m 0s'
+              runbook: docs/alerts.md#shadowqrelaysilent
+
   - name: a relay is silent if no manager hears it, also after a manager's restart, and for a day at most
     interval: 1m
     input_series:

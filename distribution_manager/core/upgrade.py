@@ -18,7 +18,7 @@ from distribution_manager.core.environment import Environment
 from distribution_manager.core.etcd.records import CLUSTER_VERSION_KEY, ClusterVersion, compare_and_swap
 from distribution_manager.core.etcd.transactions import ABSENT, Outcome, Transaction
 from shadowq.protocol.node_messages import Welcome
-from shadowq.protocol.versions import BOTH_WAYS, NEWEST, OLDEST_DATA, OLDEST_PEER
+from shadowq.protocol.versions import BOTH_WAYS, CLUSTER_IDS, NEWEST, OLDEST_DATA, OLDEST_PEER
 
 ABSENT_NODES_WAIT_MS = 10_000
 """After the last sign of an old process, the raise waits so long for nodes that do not answer. They may be dead."""
@@ -30,6 +30,7 @@ class Upgrade:
         """The nodes whose links are refused because of their release. The driver's links keep it up to date."""
         self._env = env
         self._learned = OLDEST_DATA
+        self._cluster_id = 0
         self._writing = False
         self._old_seen_ms: int | None = None
         env.version = OLDEST_PEER
@@ -38,6 +39,17 @@ class Upgrade:
     def version(self) -> int:
         """The cluster's. Unlike ``env.version``, it may be below OLDEST_PEER."""
         return max(self._learned, self._recorded()[0])
+
+    @property
+    def cluster_id(self) -> int:
+        """It is 0 before version 7. A manager remembers it for an etcd that loses it."""
+        self._recorded()
+        return self._cluster_id
+
+    def record_of(self, version: int) -> ClusterVersion:
+        """A cluster without an id takes the random id of this process."""
+        cluster_id = self.cluster_id or self._env.me.process_id
+        return ClusterVersion(version=version, cluster_id=cluster_id if version >= CLUSTER_IDS else 0)
 
     def learn(self, version: int) -> bool:
         """Note that etcd or a node names this version. Return whether ``env.version`` has risen."""
@@ -49,8 +61,9 @@ class Upgrade:
         return True
 
     def _recorded(self) -> tuple[int, int]:
-        """The version in etcd, and the mod_revision of its key."""
+        """Return the version in etcd, and the mod_revision of its key. Remember the cluster's id."""
         record, revision = self._env.directory.versions.get(CLUSTER_VERSION_KEY, (None, ABSENT))
+        self._cluster_id = (record.cluster_id if record else 0) or self._cluster_id
         return (OLDEST_DATA if record is None else record.version), revision
 
     @property
@@ -94,7 +107,7 @@ class Upgrade:
         self._writing = False
 
     def _raise_to(self, version: int) -> Transaction:
-        return compare_and_swap(CLUSTER_VERSION_KEY, self._recorded()[1], ClusterVersion(version=version))
+        return compare_and_swap(CLUSTER_VERSION_KEY, self._recorded()[1], self.record_of(version))
 
     def finish(self) -> Transaction:
         """Raises the version to the newest one. To be carried out only if ``obstacles`` finds none."""

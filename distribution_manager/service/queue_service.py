@@ -76,6 +76,7 @@ from distribution_manager.service.tags import (
 )
 from distribution_manager.service.task_checks import Asker
 from shadowq.protocol.commands import FIRST_ATTEMPT, Seal, ShardKey
+from shadowq.protocol.history import Search, Searched
 from shadowq.protocol.text_validation import is_queue_name
 from shadowq.protocol.topics import is_topic
 from shadowq.telemetry.logs import audit_log
@@ -96,6 +97,8 @@ class QueueService(SendCalls):
         super().__init__(driver, coordination, access)
         self.publisher = Publisher(self)
         self.relay_reports = RelayReports()
+        self.search_history: Callable[[ShardKey, Search], Awaitable[Searched]]
+        """The process sets this to ``search_step`` of admin/operation_log/log_reader.py."""
 
     # --- changing queues -------------------------------------------------------------------------------------------
 

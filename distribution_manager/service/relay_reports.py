@@ -16,6 +16,7 @@ REPORTS_PER_KEY_MAX = 100
 class RelayReports:
     def __init__(self) -> None:
         self._by_key: dict[str, dict[str, tuple[float, Report]]] = {}
+        self._forgotten_s: dict[str, float] = {}
 
     def add(self, report: Report, principal: Principal) -> None:
         """A key that makes up names displaces only its own reports."""
@@ -25,8 +26,17 @@ class RelayReports:
         if len(own) > REPORTS_PER_KEY_MAX:
             del own[next(iter(own))]
 
+    def forget(self, database: str) -> None:
+        """Its reports up to now no longer count, also those that other managers have."""
+        self._forgotten_s = self.forgotten() | {database: time.time()}
+
+    def forgotten(self) -> dict[str, float]:
+        """Return the Unix time at which each outbox was forgotten."""
+        return {name: unix_s for name, unix_s in self._forgotten_s.items() if unix_s > time.time() - KEPT_S}
+
     def latest(self) -> list[tuple[float, Report]]:
         """Return one report for each outbox, with the Unix time at which it came."""
         since_s = time.time() - KEPT_S
         found = sorted((one for own in self._by_key.values() for one in own.values()), key=lambda one: one[0])
-        return list({report.database: (unix_s, report) for unix_s, report in found if unix_s > since_s}.values())
+        counted = (one for one in found if one[0] > max(since_s, self._forgotten_s.get(one[1].database, 0)))
+        return list({report.database: (unix_s, report) for unix_s, report in counted}.values())

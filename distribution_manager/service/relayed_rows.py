@@ -31,6 +31,7 @@ from distribution_manager.service.filter_policies import STEPS_MAX, Budget
 from distribution_manager.service.publishing import CHOICES_MAX
 from distribution_manager.service.queue_service import QueueService
 from distribution_manager.service.results import RefusalReason
+from distribution_manager.service.returned_rows import answer_inquiry, newest_row_ms
 from distribution_manager.service.send_calls import charge
 from distribution_manager.service.shard_calls import together
 from distribution_manager.service.task_checks import Asker
@@ -52,14 +53,25 @@ from shadowq.protocol.errors import InvalidMessageError
 from shadowq.protocol.ids import parts_of_id
 from shadowq.protocol.limits import KIB
 from shadowq.protocol.message_rules import content_bytes
-from shadowq.protocol.relaying import BATCH_BYTES_MAX, Batch, Outcome, Report, Row, content_of
+from shadowq.protocol.relaying import (
+    BATCH_BYTES_MAX,
+    UNKNOWN_REQUEST,
+    Batch,
+    Greeting,
+    Inquiry,
+    Outcome,
+    Report,
+    Request,
+    Row,
+    content_of,
+)
 from shadowq.protocol.topics import TOPIC_PREFIX, is_topic
 from shadowq.text.quoting import excerpt
 
 CREATE_WITH_BYTES_MAX = 256 * KIB
 COPIES_PER_BATCH_MAX = 10_000
 
-_decode = msgspec.msgpack.Decoder(Batch | Report).decode
+_decode = msgspec.msgpack.Decoder(Request).decode
 _decode_queues = msgspec.json.Decoder(list[tuple[str, dict[str, str]]]).decode
 
 
@@ -75,30 +87,36 @@ class Relayed(NamedTuple):
 async def relay(queues: QueueService, data: bytes, asker: Asker) -> Relayed:
     """Raises the errors of ``QueueService.send`` and ``create_queue`` that concern the whole batch."""
     try:
-        request: Batch | Report = _decode(data)
+        request: Request = _decode(data)
     except DECODING_ERRORS as error:
-        raise InvalidMessageError(f"This is no request of a relay: {excerpt(error)}") from None
-    if isinstance(request, Report):
+        raise InvalidMessageError(f"{UNKNOWN_REQUEST}: {excerpt(error)}") from None
+    outcome = Outcome(cluster=queues.driver.core.upgrade.cluster_id)
+    if isinstance(request, Report | Greeting):
         if queues.access.enforced and not asker[0].access_key_id:
             raise InvalidMessageError("A relay needs an access key.")
-        queues.relay_reports.add(request, asker[0])
-        return Relayed(encode(Outcome()))
+        if isinstance(request, Report):
+            queues.relay_reports.add(request, asker[0])
+        return Relayed(encode(outcome))
+    if request.cluster not in (0, outcome.cluster):
+        return Relayed(encode(outcome))
+    if isinstance(request, Inquiry):
+        queue = await _open(queues, request.destination, [], asker)
+        return Relayed(encode(await answer_inquiry(queues, queue, request, asker[0], outcome)), queue.name)
     rows = [row for _, row in request.rows]
     if any(a >= b for a, b in pairwise([request.after, *(number for number, _ in request.rows)])):
         raise InvalidMessageError("The numbers of the rows do not rise.")
     if len(rows) > 1 and sum(len(row.body) + len(row.attributes) for row in rows) > BATCH_BYTES_MAX:
         raise InvalidMessageError(f"A batch of several rows has at most {BATCH_BYTES_MAX} bytes.")
-    queue = await _open(queues, request, asker)
+    queue = await _open(queues, request.destination, rows, asker)
     for _ in range(CHOICES_MAX):
-        found = await _Attempt(queues, queue, request, asker).store()
+        found = await _Attempt(queues, queue, request, asker).store(outcome)
         if isinstance(found, Relayed):
             return found
         queues.access.check(asker[0], "Publish", queue.name, queue := found, asker[1])
     raise QueueUnavailableError("The topic's subscriptions keep changing; retry the request.")
 
 
-async def _open(queues: QueueService, batch: Batch, asker: Asker) -> QueueMetadata:
-    name = batch.destination
+async def _open(queues: QueueService, name: str, rows: list[Row], asker: Asker) -> QueueMetadata:
     if is_topic(name):
         topic = await queues.find_topic(name)
         queues.access.check(asker[0], "Publish", name, topic, asker[1])
@@ -107,7 +125,7 @@ async def _open(queues: QueueService, batch: Batch, asker: Asker) -> QueueMetada
         return topic
     with contextlib.suppress(NoSuchQueueError):
         return await queues.open_queue(name, "SendMessage", *asker)
-    declared = next((row.create_with for _, row in reversed(batch.rows) if row.create_with), "[]")
+    declared = next((row.create_with for row in reversed(rows) if row.create_with), "[]")
     try:
         wanted = _decode_queues(declared[:CREATE_WITH_BYTES_MAX])
     except DECODING_ERRORS as error:
@@ -135,8 +153,9 @@ class _Attempt:
         self._errors: dict[int, str] = {}
         self._shut_out: dict[int, list[Recipient]] = {}
         self._filter_steps = self._copies = 0
+        self._now_ms = batch.now_ms or queues.unix_ms
 
-    async def store(self) -> Relayed | QueueMetadata:
+    async def store(self, outcome: Outcome) -> Relayed | QueueMetadata:
         """Return the topic's newer record if the recipients have to be chosen again."""
         queues, queue, batch, principal = self._queues, self._queue, self._batch, self._asker[0]
         await self._check_rows()
@@ -147,7 +166,10 @@ class _Attempt:
         for one in offered:
             parts[shard_of_group(queue, one.content.group_id)].append(one)
         source, stamps = f"{DATABASE_PREFIX}{batch.source:x}", ((batch.after, batch.after_stamp), (0, batch.stamp))
-        command = AcceptRows(source, [], after=batch.after, stamps=stamps, topic_version=queue.version)
+        replaces = f"{DATABASE_PREFIX}{batch.replaces:x}" if batch.replaces else ""
+        command = AcceptRows(
+            source, [], self._now_ms, after=batch.after, stamps=stamps, topic_version=queue.version, replaces=replaces
+        )
 
         async def offer(shard: ShardKey, part: list[OutboxMessage]) -> Result | None:
             """A shard without room still takes the stamp, so that the batch can close for the others."""
@@ -165,11 +187,13 @@ class _Attempt:
                 return decode_queue(meta_key(queue.queue_id), result.record)
             assert isinstance(result, Reached), "an AcceptRows is answered by Reached"
             reached[shard] = result
-        return self._judge(reached, {one.number for one in offered})
+        if not batch.after and outcome.cluster:
+            outcome.newest_ms = await newest_row_ms(queues, queue, principal)
+        return self._judge(reached, {one.number for one in offered}, outcome)
 
-    def _judge(self, reached: dict[ShardKey, Reached], offered: set[int]) -> Relayed:
+    def _judge(self, reached: dict[ShardKey, Reached], offered: set[int], outcome: Outcome) -> Relayed:
         queue, diverged = self._queue, [one.position for one in reached.values() if one.diverged]
-        outcome = Outcome(diverged=bool(diverged), lacks=max(self._batch.after - min(diverged, default=2**62), 0))
+        outcome.diverged, outcome.lacks = bool(diverged), max(self._batch.after - min(diverged, default=2**62), 0)
         sent = sent_bytes = 0
         for number, row in self._rows.items():
             shard = reached[shard_of_group(queue, row.group_id)]
@@ -206,7 +230,7 @@ class _Attempt:
         self._errors |= await dependency_problems(self._queue, describe, waiting, is_retry=False)
 
     async def _message(self, number: int, row: Row) -> OutboxMessage:
-        queue, parent = self._queue, from_w3c(row.traceparent)
+        queue, parent, sent_ms = self._queue, from_w3c(row.traceparent), max(self._now_ms - round(1000 * row.age_s), 0)
         content = content_of(replace(row, destination=queue.name))
         content = replace(content, sender_id=self._asker[0].sender_id, trace_header=parent.x_ray if parent else "")
         if queue.fifo and not content.deduplication_id:  # Equal bodies may be hours apart, and yet arrive together.
@@ -214,7 +238,7 @@ class _Attempt:
         if not is_topic(queue.name):
             content = await self._queues.check_message(queue, content, self._asker)
             self._queues.check_kept(queue, [content])
-            return OutboxMessage(number, parts_of_id(row.id), content, 0, "")
+            return OutboxMessage(number, parts_of_id(row.id), content, sent_ms, "")
         if content_bytes(content) > size_bytes_max(queue.attributes):
             raise InvalidMessageError(f"The topic takes messages of up to {size_bytes_max(queue.attributes)} bytes.")
         budget = Budget()
@@ -224,4 +248,4 @@ class _Attempt:
             self._filter_steps += budget.steps
         heading, recipients, self._shut_out[number] = addressed.heading, addressed.recipients, refused
         self._copies += len(recipients)
-        return OutboxMessage(number, parts_of_id(row.id), content, 0, "", recipients=recipients, heading=heading)
+        return OutboxMessage(number, parts_of_id(row.id), content, sent_ms, "", recipients=recipients, heading=heading)

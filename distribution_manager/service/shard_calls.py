@@ -38,10 +38,6 @@ class ShardCalls:
         self._directory = driver.directory
         self._etcd = Procedures(driver, coordination)
 
-    def supports(self, feature: int) -> bool:
-        """Return whether the cluster's version has this feature of versions.py."""
-        return self.driver.cluster.version >= feature
-
     @property
     def unix_ms(self) -> int:
         return self.driver.now().clock_ms

@@ -72,6 +72,7 @@ class RelayCheckup(TypedDict):
     """The last report of the relay of a database's outbox, which came ``silent_s`` ago.
 
     ``oldest_s``: the age of the oldest row. ``refused``: rows with an error. ``gaps``: sent rows that queues may lack.
+    ``held``: rows that wait for an operator's decision.
     """
 
     database: str
@@ -79,11 +80,23 @@ class RelayCheckup(TypedDict):
     oldest_s: float
     refused: int
     gaps: dict[str, int]
+    held: NotRequired[int]
+
+
+class OutboxQuery(TypedDict):
+    """``database``: the name that ``relays`` of a checkup has."""
+
+    database: str
 
 
 def relay_checkup(report: Report, silent_s: float) -> RelayCheckup:
     return RelayCheckup(
-        database=report.database, silent_s=silent_s, oldest_s=report.oldest_s, refused=report.refused, gaps=report.gaps
+        database=report.database,
+        silent_s=silent_s,
+        oldest_s=report.oldest_s,
+        refused=report.refused,
+        gaps=report.gaps,
+        held=report.held,
     )
 
 
@@ -94,6 +107,7 @@ class Checkup(ProcessCheckup):
     ``foreign_etcd``, ``foreign_managers``: its endpoints that belong to another etcd cluster, and the managers that use
     one. ``unregistered_managers``: those that nodes hear, and that its etcd lacks.
     ``etcd_versions``: by endpoint, of those that tell it. ``backups``: null if etcd does not answer.
+    ``forgotten_relays``: how many seconds ago an operator has forgotten each outbox here.
     ``ineffective_denies``: by queue or topic, the first Deny in its policy that has no effect.
     """
 
@@ -112,6 +126,7 @@ class Checkup(ProcessCheckup):
     ineffective_denies: dict[str, str]
     usage_problem: NotRequired[str]
     relays: NotRequired[list[RelayCheckup]]
+    forgotten_relays: NotRequired[dict[str, float]]
     managers: list[ManagerCheckup]
     nodes: list[NodeCheckup]
 

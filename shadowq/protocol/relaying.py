@@ -34,12 +34,17 @@ BATCH_BYTES_MAX: Final = MIB
 """A larger row is a batch by itself."""
 ROW_BYTES_MAX: Final = 3 * MIB
 """This counts all texts of a row, and has room for the largest message with its attributes in JSON."""
-REPORT_S: Final = 5.0
+INQUIRY_ROWS_MAX: Final = 1_000
+REPORT_S: Final = 10.0
 GAPS_MAX: Final = 20
 """A report names so many destinations with a gap."""
 ID_PATTERN: Final = "[0-9a-f]{8}-[0-9a-f]{4}-8[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{10}ff"
 """A row's id becomes its message's id. No send has the index that its last digits stand for (ids.py)."""
 DELAY: Final = "shadowq.delay-seconds"
+CLUSTER, RELEASED = "shadowq.cluster", "shadowq.released"
+"""These attributes of a row are no part of its message. They have the id of the cluster for which it is meant, and the
+time in milliseconds at which an operator has released it."""
+UNKNOWN_REQUEST: Final = "This is no request of a relay"
 
 is_row_id = re.compile(ID_PATTERN).fullmatch
 
@@ -64,7 +69,11 @@ class Row(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Batch(msgspec.Struct, frozen=True, tag=1):
-    """``rows`` have rising numbers above ``after``. A source's first batch has ``after`` 0, and stores no row."""
+    """``rows`` have rising numbers above ``after``. A source's first batch has ``after`` 0, and stores no row.
+
+    That batch ends the source that it ``replaces``. ``now_ms`` is the database's time, from which the rows' ages count.
+    Only the ``cluster`` with this id takes the batch, unless that is 0.
+    """
 
     destination: str
     source: Number
@@ -72,6 +81,26 @@ class Batch(msgspec.Struct, frozen=True, tag=1):
     after_stamp: Number
     stamp: Annotated[int, msgspec.Meta(ge=1, le=2**62)]
     rows: Annotated[list[tuple[Number, Row]], msgspec.Meta(max_length=BATCH_ROWS_MAX)]
+    cluster: Number = 0
+    now_ms: Number = 0
+    replaces: Number = 0
+
+
+class Inquiry(msgspec.Struct, frozen=True, tag=3):
+    """Asks whether rows were stored before. Each is (id, group, time of its insert), on the clock of ``now_ms``.
+
+    A manager searches the history of one shard for a short time. The relay asks again with the outcome's ``resume``.
+    """
+
+    destination: str
+    cluster: Number
+    now_ms: Number
+    rows: Annotated[list[tuple[str, str, Number]], msgspec.Meta(min_length=1, max_length=INQUIRY_ROWS_MAX)]
+    resume: tuple[str, Number] = ("", 0)
+
+
+class Greeting(msgspec.Struct, frozen=True, tag=4):
+    """Asks only for the cluster's id."""
 
 
 class Outcome(msgspec.Struct):
@@ -79,6 +108,8 @@ class Outcome(msgspec.Struct):
 
     ``waits_for`` says why, if the queue is the cause. ``diverged`` means that the stream needs a new source, since the
     queue or the database has gone back in time. The queue then ``lacks`` up to so many rows that it had stored.
+    ``cluster`` is the id of the cluster that answers, or 0 before version 7. After a source's first batch, no row
+    that the queue has had is newer than ``newest_ms``. An inquiry's rows are ``stored``, ``absent`` or ``refused``.
     """
 
     stored: list[str] = []
@@ -86,15 +117,26 @@ class Outcome(msgspec.Struct):
     waits_for: str = ""
     diverged: bool = False
     lacks: int = 0
+    cluster: int = 0
+    newest_ms: int = 0
+    absent: list[str] = []
+    resume: tuple[str, int] = ("", 0)
 
 
 class Report(msgspec.Struct, frozen=True, tag=2):
-    """The state of one outbox. ``refused`` counts rows with an error, and ``gaps`` has ``Outcome.lacks`` by queue."""
+    """The state of one outbox. ``refused`` counts the rows with an error that are not ``held`` for an operator.
+
+    ``gaps`` has ``Outcome.lacks`` by queue.
+    """
 
     database: Name
     oldest_s: Annotated[float, msgspec.Meta(ge=0, le=2**40)]
     refused: Number
     gaps: Annotated[dict[Name, Number], msgspec.Meta(max_length=GAPS_MAX)]
+    held: Number = 0
+
+
+Request = Batch | Inquiry | Greeting | Report
 
 
 class Typed(msgspec.Struct, rename="pascal", forbid_unknown_fields=True):
@@ -143,6 +185,8 @@ def _attributes_of(row: Row) -> list[Attribute]:
     try:
         check_json_bounds(data := row.attributes.encode())
         for name, raw in _decode_object(data).items():
+            if name in (CLUSTER, RELEASED):
+                continue
             given = _decode_value(raw)
             if not isinstance(given, Typed):
                 given = Typed("String", given) if isinstance(given, str) else Typed("Number", bytes(raw).decode())

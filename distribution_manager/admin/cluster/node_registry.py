@@ -22,7 +22,6 @@ from distribution_manager.coordination.interface import Coordination, Coordinati
 from distribution_manager.coordination.write_guards import transact_guarded
 from distribution_manager.core.etcd.records import (
     CLUSTER_VERSION_KEY,
-    ClusterVersion,
     NodeRecord,
     UnreadableValueError,
     decode_record,
@@ -125,7 +124,7 @@ class Nodes:
                 stores = await asyncio.gather(*map(self._stores_at, {*self._configured, *addresses}))
                 used = [one for one in chain(*stores) if one.cluster == self._cluster and one.has_logs]
                 number = max((max(OLDEST_PEER, one.shards_version) for one in used), default=NEWEST)
-                version = Put(CLUSTER_VERSION_KEY, encode_record(ClusterVersion(version=min(number, NEWEST))))
+                version = Put(CLUSTER_VERSION_KEY, encode_record(self._core.upgrade.record_of(min(number, NEWEST))))
                 await etcd.transact(Transaction([Compare(CLUSTER_VERSION_KEY, ABSENT)], [version]))
 
     async def _stores_at(self, address: str) -> list[Identity]:

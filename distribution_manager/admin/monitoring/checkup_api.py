@@ -38,10 +38,12 @@ from shadowq.admin.checkup import (
     EtcdRoster,
     ManagerCheckup,
     NodeCheckup,
+    OutboxQuery,
     RefusedClient,
     Vitals,
     relay_checkup,
 )
+from shadowq.admin.route import Empty
 from shadowq.protocol.errors import RejectedError
 from shadowq.runtime.slices import in_slices, one_by_one
 from shadowq.version import VERSION
@@ -101,8 +103,13 @@ class CheckupApi(Handlers):
         status, body = await self._peers.call(other.address, routes.CHECKUP(), MANAGER_SECONDS_MAX)
         return web.Response(status=status, body=body, content_type="application/json")
 
+    @handles(routes.FORGET_OUTBOX)
+    async def _forget_outbox(self, call: Call[OutboxQuery]) -> Empty:
+        self._queues.relay_reports.forget(call.query["database"])
+        return {}
+
     async def _report(self) -> Checkup:
-        core, directory = self._core, self._core.directory
+        core, directory, reports = self._core, self._core.directory, self._queues.relay_reports
         asked = asyncio.gather(*map(self._node, directory.nodes.values()))
         etcd, etcd_full, backups, nodes = await asyncio.gather(
             self._etcd.connections.members(), self._etcd_is_full(), self._backups.read_state(ETCD_SECONDS_MAX), asked
@@ -138,7 +145,8 @@ class CheckupApi(Handlers):
             "full_queues": self._full_queues(),
             "ineffective_denies": denies,
             "usage_problem": self._usage.problem,
-            "relays": [relay_checkup(one, time.time() - at_s) for at_s, one in self._queues.relay_reports.latest()],
+            "relays": [relay_checkup(one, time.time() - at_s) for at_s, one in reports.latest()],
+            "forgotten_relays": {name: time.time() - at_s for name, at_s in reports.forgotten().items()},
             "managers": managers,
             "nodes": nodes,
             **_vitals(self._metrics.registry.collect()),

@@ -269,6 +269,11 @@ def require_history(queue: QueueMetadata) -> None:
         raise MistakeError(f"{queue.name} keeps no history, since its HistorySeconds is 0")
 
 
+async def search_step(core: ManagerCore, peers: Asks, shard: ShardKey, asked: Search) -> Searched:
+    """Raises LogError."""
+    return await LogReader(core, peers, shard).search(asked)
+
+
 async def horizon_ms(core: ManagerCore, peers: Asks, queue: QueueMetadata) -> int:
     """Return the time since which the history of all its shards is complete, or 0 if it is whole. Raises LogError."""
     extents = await asyncio.gather(*(LogReader(core, peers, shard).extent(END_SEQ) for shard in queue.shard_keys))

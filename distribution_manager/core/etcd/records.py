@@ -302,9 +302,13 @@ class MoveSlot(StoredRecord, frozen=True):
 
 
 class ClusterVersion(StoredRecord, frozen=True):
-    """The version at which the cluster works (shadowq/protocol/versions.py). Without this record it is version 1."""
+    """The version at which the cluster works (shadowq/protocol/versions.py). Without this record it is version 1.
+
+    Since version 7, ``cluster_id`` is a random number that tells this cluster from others.
+    """
 
     version: Annotated[int, msgspec.Meta(ge=OLDEST_DATA, le=NEWEST)]
+    cluster_id: Count = 0
 
 
 class StoreAgeRecord(StoredRecord, frozen=True):
