@@ -80,7 +80,7 @@ class ShadowQ:
             while not ended.wait(RELAY_LOOK_S):
                 for database in rows.used.copy().values():
                     if database.is_busy is None and database.name not in relays:
-                        relays[database.name] = Relay(database, self._sender)
+                        relays[database.name] = Relay(database, self._sender, for_test=True)
 
         ended, relays = threading.Event(), dict[str, Relay]()
         rows.used.clear()

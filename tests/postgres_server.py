@@ -35,9 +35,9 @@ def programs() -> Path | None:
     return None if found is None else Path(found).resolve().parent
 
 
-def _command(program: str, *arguments: object) -> list[str]:
+def _command(program: Path, *arguments: object) -> list[str]:
     """PostgreSQL refuses to run as root."""
-    command = [f"{programs()}/{program}", *map(str, arguments)]
+    command = [str(program), *map(str, arguments)]
     if os.getuid() != 0:
         return command
     user = ["--reuid=nobody", f"--regid={pwd.getpwnam('nobody').pw_gid}", "--clear-groups"]
@@ -48,9 +48,13 @@ class PostgresServer:
     """A new server, or a standby of ``primary``. It runs inside ``with``.
 
     ``enter``: the command that enters a test's own network. There the server has all addresses, and the usual port.
+    ``programs_at``: the directory of another version's programs.
     """
 
-    def __init__(self, primary: PostgresServer | None = None, enter: Sequence[str] = ()) -> None:
+    def __init__(
+        self, primary: PostgresServer | None = None, enter: Sequence[str] = (), programs_at: Path | None = None
+    ) -> None:
+        self.programs = primary.programs if primary else programs_at or programs() or Path()
         self._enter = ["/usr/bin/env", *enter] if enter else []
         self._host, self.port = ("0.0.0.0", 5432) if enter else (LOOPBACK, free_ports(1)[0])
         self.folder = Path(tempfile.mkdtemp(prefix="shadowq-pg-"))  # only their owner may enter pytest's folders
@@ -81,11 +85,13 @@ class PostgresServer:
         shutil.rmtree(self.folder)
 
     def _run(self, program: str, *arguments: object) -> None:
-        command = _command(program, "-D", self.data, "-Upostgres", "--no-sync", *arguments)
+        command = _command(self.programs / program, "-D", self.data, "-Upostgres", "--no-sync", *arguments)
         subprocess.run(command, cwd=self.folder, check=True, stdout=subprocess.DEVNULL)
 
     def start(self) -> None:
-        command = _command("postgres", "-D", self.data, "-h", self._host, "-p", self.port, "-k", self.folder)
+        command = _command(
+            self.programs / "postgres", "-D", self.data, "-h", self._host, "-p", self.port, "-k", self.folder
+        )
         self._process = process = spawn([*self._enter, *command], self.folder / "log", die_with_parent=True)
 
         def answers() -> bool:

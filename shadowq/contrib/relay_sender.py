@@ -3,7 +3,7 @@
 from base64 import b64decode, b64encode
 
 from shadowq.contrib.sqs_client import SqsClient
-from shadowq.outbox.streams import Sender
+from shadowq.outbox.binding import Sender
 
 
 def sender(managers: SqsClient) -> Sender:

@@ -1,21 +1,16 @@
-"""A database with an outbox, and connections to it that are not the application's.
-
-Invariant: each statement is a transaction by itself, and a connection keeps no state. So a frozen process holds no
-lock, and PgBouncer's transaction mode works.
-"""
+"""A database with an outbox, and how to make a connection to it that is not the application's."""
 
 import contextlib
 import functools
 import re
 import sqlite3
-import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass
 from importlib import import_module
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Any, Final
+from urllib.parse import quote, unquote
 
-from shadowq.outbox import schema
 from shadowq.protocol.errors import ConfigError, ShadowQError
 
 VARIABLE: Final = "SHADOWQ_OUTBOX"
@@ -26,17 +21,12 @@ LIBPQ_TIMEOUTS: Final = {
     "keepalives_idle": SILENCE_S,
     "tcp_user_timeout": 1000 * SILENCE_S,
 }
-_CREATE_TABLES: Final = ". Check the role's search_path, or create the tables with shadowq outbox sql"
-_is_missing = re.compile(r"no such table|relation .* does not exist").match
+
+_host_and_port = re.compile(r"\[?([^:/]+|[0-9A-Fa-f:]+(?=\]))\]?:(\d+)").fullmatch
 
 
 class OutboxError(ShadowQError):
     """The outbox's database cannot be used, or a task's row is not committed."""
-
-
-def is_lock(error: OutboxError) -> bool:
-    """Return whether ``{fail_if_locked}`` has met a locked row. psycopg 2 calls PostgreSQL's code ``pgcode``."""
-    return any(getattr(error.__cause__, name, "") == "55P03" for name in ("sqlstate", "pgcode"))
 
 
 @dataclass(frozen=True)
@@ -62,7 +52,7 @@ def database_at(url: str) -> Database:
         raise ConfigError("outbox: write postgresql://USER:PASSWORD@HOST/DATABASE, or sqlite:///FILE")
     rest = re.sub(r"(?<=[?&])ssl=", "sslmode=", rest)  # That is asyncpg's name.
     try:
-        database = postgresql(**_psycopg().conninfo.conninfo_to_dict(f"postgresql://{rest}"))
+        database = postgresql(**_psycopg().conninfo.conninfo_to_dict(f"postgresql://{_with_host_lists(rest)}"))
     except _psycopg().Error, UnicodeError:  # The error may quote the password.
         raise ConfigError("outbox: the URL has a part or parameter that PostgreSQL's client does not know") from None
     if "@" in database.name:  # A part of the password was taken for the host or the database.
@@ -70,11 +60,24 @@ def database_at(url: str) -> Database:
     return database
 
 
+def _with_host_lists(url: str) -> str:
+    """SQLAlchemy writes ``?host=a:5432&host=b:5433``, where libpq wants ``?host=a,b&port=5432,5433``."""
+    start, _, query = url.partition("?")
+    hosts = [unquote(one.removeprefix("host=")) for one in query.split("&") if one.startswith("host=")]
+    pairs = [found.groups() if (found := _host_and_port(one)) else (one, "") for one in hosts]
+    if len(pairs) < 2 and not any(port for _, port in pairs):
+        return url
+    names, ports = (quote(",".join(one), safe=",") for one in zip(*pairs, strict=True))
+    others = [one for one in query.split("&") if not one.startswith("host=")]
+    return f"{start}?" + "&".join([f"host={names}", *[f"port={ports}"] * bool(ports.strip(",")), *others])
+
+
 def postgresql(**parameters: Any) -> Database:
     def connect() -> contextlib.closing[Any]:
         return contextlib.closing(_psycopg().connect(autocommit=True, prepare_threshold=None, **settings))
 
-    settings = LIBPQ_TIMEOUTS | parameters | {"client_encoding": "utf8"}
+    primary = {"target_session_attrs": "read-write"} if "," in parameters.get("host", "") else {}
+    settings = LIBPQ_TIMEOUTS | primary | parameters | {"client_encoding": "utf8"}
     return Database(
         "postgresql://{}:{}/{}".format(*(settings.get(key, "") for key in ("host", "port", "dbname"))), False, connect
     )
@@ -102,70 +105,3 @@ def _psycopg() -> Any:
 def in_percent_style(statement: str) -> str:
     """Turn ``:name`` into ``%(name)s``, as psycopg and Django want it."""
     return re.sub(r":(\w+)", r"%(\1)s", statement)
-
-
-class Session:
-    """One connection, which is opened when needed and again after an error. Threads may share it.
-
-    A statement has parameters such as ``:name``, and may use ``{now}``, ``{size}``, and ``{ids}`` for the JSON array in
-    the parameter ``ids``. Since it must wait for no row that a person has locked, a change selects its rows with
-    ``{skip_locked}`` or ``{fail_if_locked}``. Its methods raise OutboxError.
-    """
-
-    def __init__(self, database: Database) -> None:
-        self.database = database
-        self._lock = threading.Lock()
-        self._opened = contextlib.ExitStack()
-        self._connection: Any = None
-        self._is_closed = False
-        of_postgresql = "(SELECT CAST(value AS uuid) FROM json_array_elements_text(CAST(:ids AS json)))"
-        self._words = {
-            "now": schema.now(sqlite=database.sqlite),
-            "size": schema.size(sqlite=database.sqlite),
-            "ids": "(SELECT value FROM json_each(:ids))" if database.sqlite else of_postgresql,
-            "skip_locked": "" if database.sqlite else "FOR UPDATE SKIP LOCKED",
-            "fail_if_locked": "" if database.sqlite else "FOR UPDATE NOWAIT",
-        }
-
-    def rows(self, statement: str, **parameters: object) -> list[Any]:
-        with self._executed(statement, parameters) as cursor:
-            return list(cursor.fetchall())
-
-    def change(self, statement: str, **parameters: object) -> int:
-        """Return how many rows it has changed."""
-        with self._executed(statement, parameters) as cursor:
-            return int(cursor.rowcount)
-
-    @contextlib.contextmanager
-    def _executed(self, statement: str, parameters: dict[str, object]) -> Iterator[Any]:
-        statement, sqlite = statement.format_map(self._words), self.database.sqlite
-        with self._lock:
-            try:
-                if self._is_closed:
-                    raise ConnectionError("the connection was closed")
-                self._connection = self._connection or self._opened.enter_context(self.database.connect())
-                commits = sqlite and not self._connection.in_transaction
-                with contextlib.closing(self._connection.cursor()) as cursor:
-                    cursor.execute(statement if sqlite else in_percent_style(statement), parameters)
-                    yield cursor
-                if commits:
-                    self._connection.commit()
-            except Exception as error:  # Each driver has errors of its own.
-                self._disconnect()
-                cause = str(error).strip().partition("\n")[0]
-                hint = _CREATE_TABLES if _is_missing(cause) else ""
-                raise OutboxError(f"outbox {self.database.name}: {cause}{hint}") from error
-
-    def _disconnect(self) -> None:
-        self._connection = None
-        with contextlib.suppress(Exception):
-            self._opened.close()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._is_closed = True
-        if self._lock.acquire(timeout=1):  # A statement may hang.
-            self._disconnect()
-            self._lock.release()

@@ -1,49 +1,48 @@
 """The relay: threads that send an outbox's rows for as long as their process runs.
 
-Model: one relay holds a lease, polls for rows, and reports to the cluster. The others only look for open batches that
-are overdue. Whoever gets such a batch through takes the lease, since its holder may lack a right or a route.
-Invariant: the lease only saves work. streams.py is right with any number of relays.
+Model: the relay with the lease (lease.py) *leads*. It finds rows (arrivals.py), hands them to their destinations' lanes
+(lanes.py), and reports to the cluster. It looks less often the longer it has found nothing, and sleeps (sleep.py). The
+other relays watch the lease, and try open batches that are overdue. Whoever gets such a batch through takes the lease,
+since its holder may lack a right or a route.
+Invariant: whatever costs more in a large or bloated table takes only a small share of the time.
 """
 
 import contextlib
-import json
-import os
 import random
-import re
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Final
 
-from shadowq.outbox.database import Database, OutboxError, Session, is_lock
-from shadowq.outbox.streams import AMONG_IDS, Sender, add_stream, ask, log, new_stamp, send_batch
+from shadowq.outbox.arrivals import Arrivals
+from shadowq.outbox.binding import Binding, Sender, log
+from shadowq.outbox.database import SILENCE_S, Database, OutboxError
+from shadowq.outbox.lane_pool import LanePool
+from shadowq.outbox.lanes import Lane
+from shadowq.outbox.lease import BUSY, OVERDUE_S, Lease
+from shadowq.outbox.schema import HELD
+from shadowq.outbox.session import LockedError, Session
+from shadowq.outbox.sleep import Sleep
+from shadowq.outbox.streams import RETRY_S_MAX, Stream, open_batches
+from shadowq.outbox.survey import ReadOnlyError, SetAside, check_tables, report_of, set_aside
 from shadowq.protocol.errors import ShadowQError
-from shadowq.protocol.relaying import BATCH_ROWS_MAX, GAPS_MAX, REPORT_S, Report
+from shadowq.protocol.relaying import REPORT_S
 
-LEASE: Final = ""
-"""The stream of this name is the lease: its ``source`` is the holder, and its ``stamp`` identifies the database."""
 TICK_S: Final = 1.0
-LEASE_S: Final = 3.0
-OVERDUE_S: Final = 2.0
-POLL_S_MIN, POLL_S_MAX, POLL_SHARE = 0.005, 0.1, 0.001
-"""Between polls, the relay pauses for this share of the time since it last sent a batch, within these bounds."""
-REST_FACTOR, REST_S_MIN = 5, 0.05
-"""After a look that has achieved nothing, the relay rests for this many times as long as the look took."""
+POLL_S_MIN, POLL_S_MAX, ASLEEP_POLL_S_MAX, POLL_SHARE = 0.005, 0.1, 1.0, 0.1
+"""Between looks, the leader pauses for this share of the time since it last found a row, within these bounds."""
+SLEEP_AFTER_S: Final = 0.2
+LOOK_REST_FACTOR, SWEEP_REST_FACTOR = 10, 50
+"""After a look that has found nothing, or a sweep, the next one waits for this many times as long as it took."""
+SWEEP_S_MAX: Final = 60.0
+PATIENCE_S_MAX: Final = 600
+"""Each time that a sweep fails by its deadline, the next one gets twice the time, up to this."""
+STANDBY_S: Final = 30.0
+"""A relay connects to a standby again after this time, since its address may lead to the primary by then."""
 LOCKED_S_MAX: Final = 2.0
 """``relay_now`` waits so long for rows that another relay has locked."""
-LANES_MAX: Final = 32
-"""So many destinations have a batch under way at once."""
 WARNING_S: Final = 60.0
-GAP_REPORTED_S: Final = 86_400
-REFUSED_COUNTED_MAX: Final = 10_000
-
-_DESTINATIONS: Final = """WITH RECURSIVE found (name) AS (
-    SELECT min(destination) FROM shadowq_outbox WHERE retry_at IS NULL UNION ALL
-    SELECT (SELECT min(destination) FROM shadowq_outbox WHERE retry_at IS NULL AND destination > name)
-    FROM found WHERE name IS NOT NULL
-) SELECT name FROM found WHERE name IS NOT NULL"""
-"""This query takes one step in the index for each destination, however many rows wait."""
 
 
 @contextlib.contextmanager
@@ -58,118 +57,210 @@ def relaying(databases: Iterable[Database], send: Sender) -> Iterator[None]:
 
 
 class Relay:
-    """It starts at once, and goes on through any outage of the database or the cluster."""
+    """It starts at once, and goes on through any outage of the database or the cluster.
 
-    def __init__(self, database: Database, send: Sender) -> None:
-        self._session, self._send, self._id = Session(database), send, new_stamp()
-        self._stopping = threading.Event()
-        self._leads = False
-        self._lanes: set[str] = set()
-        self._rests_until_s: dict[str, float] = {}
+    A relay ``for_test`` sends every row to its server, whatever cluster the database has fed before.
+    """
+
+    def __init__(self, database: Database, send: Sender, *, for_test: bool = False) -> None:
+        self.session = Session(database)
+        self.binding = Binding(self.session, send, for_test=for_test)
+        self.lease = Lease(self.session, self.binding)
+        self.stopping = threading.Event()
+        self.sweep_patience_s: float = SILENCE_S
+        self._errand: threading.Thread | None = None
+        self._has_resent = False
+        self._greet_at_s = self._resend_at_s = self._reconnect_at_s = 0.0
         self._warned_s: dict[str, float] = {}
-        self._report_at_s = self._sent_s = time.monotonic()
         self._thread = threading.Thread(target=self._run, name="shadowq-relay", daemon=True)
         self._thread.start()
 
     def stop(self) -> None:
         """Another relay finishes the batches that are still under way."""
-        self._stopping.set()
+        self.stopping.set()
         self._thread.join(2 * TICK_S)
 
     def _run(self) -> None:
-        tick_at_s = time.monotonic()
-        with self._session:
-            while not self._stopping.is_set():
-                began_s = time.monotonic()
+        checked = None
+        with self.session as session:
+            while not self.stopping.is_set():
                 try:
-                    if began_s >= tick_at_s:
-                        tick_at_s = began_s + TICK_S * random.uniform(0.8, 1.2)
-                        self._tick()
-                    polled_s = time.monotonic()
-                    if self._leads:
-                        self._poll()
-                    took_s = time.monotonic() - polled_s
-                    pause_s = max(POLL_S_MIN, POLL_SHARE * (polled_s - self._sent_s), REST_FACTOR * took_s)
+                    if checked != session.generation:
+                        check_tables(session)
+                        checked = session.generation
+                    self._follow()
+                except ReadOnlyError as error:
+                    self._wait_at_standby(error)
                 except OutboxError as error:
-                    self._leads = False
-                    self._warn("the database", error)
-                self._stopping.wait(min(pause_s, POLL_S_MAX) if self._leads else tick_at_s - time.monotonic())
-            until_s = time.monotonic() + TICK_S
-            while self._lanes and time.monotonic() < until_s:
-                time.sleep(POLL_S_MIN)
-            with contextlib.suppress(OutboxError):
-                if self._leads and not self._session.database.sqlite:
-                    statement = "UPDATE shadowq_outbox_streams SET source = 0 WHERE destination = '' AND source = :me"
-                    self._session.change(statement, me=self._id)
+                    checked = None
+                    self.warn("the database", error)
+                self.stopping.wait(TICK_S * random.uniform(0.8, 1.2))
 
-    def _tick(self) -> None:
-        session, now_s = self._session, time.monotonic()
-        if not session.rows("SELECT 1 FROM shadowq_outbox_streams WHERE destination = ''"):
-            add_stream(session, LEASE)
-        self._take_lease()
-        for destination in _open_batches(session, OVERDUE_S):
-            self._begin(destination, partial(self._send_batches, destination, OVERDUE_S))
-        self._rests_until_s = {name: until_s for name, until_s in self._rests_until_s.copy().items() if until_s > now_s}
-        if self._leads:
-            _release_refused(session, "{now}")
-            if now_s >= self._report_at_s:
-                self._report_at_s = now_s + REPORT_S
-                self._begin(LEASE, lambda: ask(self._send, report_of(session)))
+    def _wait_at_standby(self, error: ReadOnlyError) -> None:
+        if not self._reconnect_at_s:
+            log.info("%s", error)
+        if (now_s := time.monotonic()) >= self._reconnect_at_s:
+            self._reconnect_at_s = now_s + STANDBY_S
+            self.session.disconnect()
 
-    def _take_lease(self, lease_s: float = LEASE_S) -> None:
-        """In SQLite all relays lead, since a write each second would make the application's transactions fail."""
-        statement = """UPDATE shadowq_outbox_streams SET source = :me, tried_at = {now}
-            WHERE destination = '' AND (source IN (:me, 0) OR abs({now} - tried_at) >= :s)"""
-        self._leads = self._session.database.sqlite or bool(self._session.change(statement, me=self._id, s=lease_s))
+    def _follow(self) -> None:
+        standing, now_s = self.lease.standing(), time.monotonic()
+        has_resent, self._has_resent = self._has_resent, False
+        if (standing.is_free or has_resent) and not self.binding.is_refused:
+            place = check_tables(self.session)
+            if self.lease.take(standing.holder):
+                self._lead(place)
+        elif not self.binding.is_known and now_s >= self._greet_at_s:
+            self._greet_at_s = now_s + REPORT_S / 2
+            self.run_errand(self.binding.bound)
+        elif standing.is_busy and self.binding.is_known and now_s >= self._resend_at_s:
+            overdue = open_batches(self.session, OVERDUE_S)
+            self._resend_at_s = now_s + SWEEP_REST_FACTOR * (time.monotonic() - now_s)
+            if overdue:
+                self.run_errand(partial(self._resend, random.choice(overdue)))
 
-    def _poll(self) -> None:
-        for destination in _destinations(self._session):
-            if self._rests_until_s.get(destination, 0) <= time.monotonic():
-                self._begin(destination, partial(self._send_batches, destination, None))
+    def _resend(self, destination: str) -> None:
+        stream = Stream(self.session, self.binding, destination)
+        self._has_resent = stream.is_open() and stream.resend(OVERDUE_S) is not None
 
-    def _begin(self, lane: str, work: Callable[[], object]) -> None:
+    def _lead(self, place: int) -> None:
+        """To end the connection also ends its sleep."""
+        pool = LanePool(partial(Lane, self.session, self.binding), self.warn)
+        try:
+            _Leader(self, pool, place).run()
+            pool.stop(TICK_S)
+            self.lease.release()
+        finally:
+            pool.stop(0)
+            self.session.disconnect()
+
+    @property
+    def has_errand(self) -> bool:
+        return self._errand is not None and self._errand.is_alive()
+
+    def run_errand(self, call: Callable[[], object]) -> None:
+        """Call the cluster in another thread, unless the last such call is still under way."""
+
         def run() -> None:
             try:
-                work()
+                call()
             except ShadowQError as error:
-                self._warn(lane or "the cluster", error)
-            finally:
-                self._lanes.discard(lane)
+                self.warn("the cluster", error)
 
-        if lane not in self._lanes and (lane == LEASE or len(self._lanes) < LANES_MAX):
-            self._lanes.add(lane)
-            threading.Thread(target=run, name="shadowq-relay-lane", daemon=True).start()
+        if not self.has_errand:
+            self._errand = threading.Thread(target=run, name="shadowq-relay-errand", daemon=True)
+            self._errand.start()
 
-    def _send_batches(self, destination: str, resend_after_s: float | None) -> None:
-        began_s = time.monotonic()
-        if not send_batch(self._session, self._send, destination, resend_after_s):
-            now_s = time.monotonic()
-            self._rests_until_s[destination] = now_s + min(max(REST_FACTOR * (now_s - began_s), REST_S_MIN), TICK_S)
-            return
-        self._sent_s = began_s
-        if resend_after_s is not None and not self._leads:
-            self._take_lease(0)
-        while len(self._lanes) < LANES_MAX and not self._stopping.is_set():
-            if not send_batch(self._session, self._send, destination):
-                return
-
-    def _warn(self, subject: str, error: Exception) -> None:
+    def warn(self, subject: str, error: Exception) -> None:
         now_s = time.monotonic()
         self._warned_s = {name: at_s for name, at_s in self._warned_s.copy().items() if now_s - at_s < WARNING_S}
-        if subject not in self._warned_s and not self._stopping.is_set():
+        if subject not in self._warned_s and not self.stopping.is_set():
             self._warned_s[subject] = now_s
             log.warning("the outbox waits for %s, and keeps trying: %s", subject, error)
 
 
-def relay_now(database: Database, send: Sender) -> bool:
+class _Leader:
+    """One term of a relay as the leader. It ends with its connection, since the next may find another database."""
+
+    def __init__(self, relay: Relay, pool: LanePool, place: int) -> None:
+        self._relay, self._session, self._pool, self._place = relay, relay.session, pool, place
+        self._generation = relay.session.generation
+        self._arrivals, self._sleep = Arrivals(relay.session), Sleep(relay.session)
+        self._found_s = self._walked_s = time.monotonic()
+        self._look_at_s = self._renew_at_s = self._report_at_s = self._swept_s = self._sweep_took_s = 0.0
+        self._aside: dict[str, SetAside] = {}
+
+    def run(self) -> None:
+        relay, pool, arrivals = self._relay, self._pool, self._arrivals
+        self._sweep()
+        while not (relay.stopping.is_set() or relay.binding.is_refused):
+            if self._session.generation != self._generation:
+                raise OutboxError(f"outbox {self._session.database.name}: the connection was lost")
+            if (now_s := time.monotonic()) >= self._look_at_s:
+                self._look()
+            pool.dispatch()
+            if now_s >= self._renew_at_s:
+                self._renew_at_s = now_s + TICK_S
+                if not relay.lease.renew(BUSY if pool.has_work or arrivals.writers else arrivals.seen):
+                    return
+            if now_s >= self._swept_s + self._sweep_rest_s():
+                self._sweep()
+            if now_s >= self._report_at_s:
+                self._report_at_s = now_s + REPORT_S
+                relay.run_errand(lambda: (relay.binding.bound(), relay.binding.ask(self._report)))
+            self._pause()
+
+    def _look(self) -> None:
+        began_s = time.monotonic()
+        if found := self._arrivals.look():
+            for destination, (first, last) in found.items():
+                self._pool.wake(destination, first, last)
+            self._pool.dispatch()
+            self._sleep.end()
+            self._found_s = began_s
+        now_s = time.monotonic()
+        idle_s, most_s = now_s - self._found_s, ASLEEP_POLL_S_MAX if self._sleep.is_asleep else POLL_S_MAX
+        rest_s = 0 if found else min(LOOK_REST_FACTOR * (now_s - began_s), SWEEP_S_MAX)
+        pause_s = max(POLL_S_MIN, min(POLL_SHARE * idle_s, most_s), rest_s)
+        self._look_at_s = 0 if idle_s >= SLEEP_AFTER_S and self._sleep.begin() else now_s + pause_s
+
+    def _pause(self) -> None:
+        """To wait for a notification takes the connection, so that must not hold up other threads."""
+        is_shared = self._pool.is_running or self._relay.has_errand
+        pause_s = min(max(self._look_at_s - time.monotonic(), 0), 2 * POLL_S_MIN if is_shared else POLL_S_MAX / 2)
+        if is_shared or not self._sleep.is_asleep:
+            self._relay.stopping.wait(pause_s)
+        if self._sleep.is_asleep and self._session.is_notified(0 if is_shared else pause_s):
+            self._look_at_s = 0
+
+    def _sweep_rest_s(self) -> float:
+        """Only a sweep notices that a refused row is due."""
+        wanted_s = min(self._swept_s - self._found_s, REPORT_S / 2 if self._report.refused else REPORT_S)
+        return min(max(wanted_s, TICK_S, SWEEP_REST_FACTOR * self._sweep_took_s), SWEEP_S_MAX)
+
+    def _sweep(self) -> None:
+        relay, session, began_s = self._relay, self._session, time.monotonic()
+        if check_tables(session) != self._place:
+            raise OutboxError(f"outbox {session.database.name}: it was replaced")
+        session.patience_s = relay.sweep_patience_s
+        try:
+            ready, aside, overdue = self._arrivals.sweep(), set_aside(session), open_batches(session, OVERDUE_S)
+            self._report = report_of(session, aside)
+        finally:
+            self._swept_s, session.patience_s = time.monotonic(), SILENCE_S
+            self._sweep_took_s = self._swept_s - began_s
+            relay.sweep_patience_s = min(max(2 * self._sweep_took_s, SILENCE_S), PATIENCE_S_MAX)
+        if began_s - self._walked_s >= RETRY_S_MAX:
+            self._walked_s, self._aside = began_s, {}
+            self._pool.forget_idle()
+        changed = {name for name, one in aside.items() if one.rows and (one.is_due or one != self._aside.get(name))}
+        seen, self._aside = self._arrivals.seen, aside
+        for destination in {*ready, *changed, *overdue}:
+            lane = self._pool.wake(destination, *ready.get(destination, (seen + 1, seen)))
+            if destination in changed:
+                lane.wants_walk = True
+            if destination in overdue:
+                lane.may_be_open = True
+
+
+def relay_now(database: Database, send: Sender, *, for_test: bool = False) -> bool:
     """Send all that can be sent, in this thread, and return whether any rows had waited. Raises OutboxError."""
     with Session(database) as session:
-        count = "SELECT count(*) FROM shadowq_outbox"
-        before = session.rows(count)
-        _release_refused(session, "retry_at")
-        for destination in {*_destinations(session), *_open_batches(session, 0)}:
+        count, binding, arrivals = (
+            "SELECT count(*) FROM shadowq_outbox",
+            Binding(session, send, for_test=for_test),
+            Arrivals(session),
+        )
+        before, aside = session.rows(count), set_aside(session)
+        if any(one.rows for one in aside.values()):
+            session.change(f"""UPDATE shadowq_outbox SET retry_at = 0
+                WHERE id IN (SELECT id FROM shadowq_outbox WHERE retry_at < {HELD} {{skip_locked}})""")
+        ready = arrivals.sweep()
+        for destination in {*ready, *aside, *open_batches(session, 0)}:
+            lane = Lane(session, binding, destination)
+            lane.offer(*ready.get(destination, (arrivals.seen + 1, arrivals.seen)))
             try:
-                _send_all(session, send, destination)
+                _send_all(lane)
             except OutboxError:
                 raise
             except ShadowQError as error:
@@ -177,49 +268,16 @@ def relay_now(database: Database, send: Sender) -> bool:
         return before != session.rows(count)
 
 
-def _send_all(session: Session, send: Sender, destination: str) -> None:
-    """A relay in the background may win a step. It then has a batch open, or has locked its rows to delete them."""
+def _send_all(lane: Lane) -> None:
+    """A relay in the background may win a step, or have locked its rows to delete them. A walk comes last, too."""
     until_s = time.monotonic() + LOCKED_S_MAX
-    while True:
-        try:
-            if not (send_batch(session, send, destination, 0) or destination in _open_batches(session, 0)):
-                return
-        except OutboxError as error:
-            if not is_lock(error) or time.monotonic() > until_s:
-                raise
-            time.sleep(POLL_S_MIN)
-
-
-def report_of(session: Session) -> Report:
-    """The oldest row is the first by position, which needs no scan."""
-    ((identity, oldest_s, refused),) = session.rows(f"""SELECT
-        (SELECT stamp FROM shadowq_outbox_streams WHERE destination = ''),
-        (SELECT {{now}} - created FROM shadowq_outbox ORDER BY position LIMIT 1),
-        (SELECT count(*) FROM (SELECT 1 FROM shadowq_outbox WHERE error IS NOT NULL
-            LIMIT {REFUSED_COUNTED_MAX}) AS counted)""")
-    gaps = session.rows(f"""SELECT destination, gap FROM shadowq_outbox_streams
-        WHERE gap_at > {{now}} - {GAP_REPORTED_S} ORDER BY gap_at DESC LIMIT {GAPS_MAX}""")
-    database = session.database
-    name = os.path.basename(database.name) if database.sqlite else session.rows("SELECT current_database()")[0][0]
-    label = re.sub(r"[^\w.-]", "-", name, flags=re.ASCII)[:64]
-    return Report(f"{label}-{(identity or 0) % 16**6:06x}", max(oldest_s or 0, 0), refused, dict(gaps))
-
-
-def _destinations(session: Session) -> list[str]:
-    found = [name for (name,) in session.rows(_DESTINATIONS)]
-    return random.sample(found, len(found))
-
-
-def _open_batches(session: Session, age_s: float) -> list[str]:
-    query = """SELECT destination FROM shadowq_outbox_streams WHERE batch IS NOT NULL AND abs({now} - tried_at) >= :s
-        ORDER BY tried_at"""
-    return [name for (name,) in session.rows(query, s=age_s)]
-
-
-def _release_refused(session: Session, until: str) -> None:
-    """Make one batch's worth of refused rows ready again. The look comes first, since SQLite locks for any update."""
-    query = f"""SELECT CAST(id AS text) FROM shadowq_outbox WHERE retry_at IS NOT NULL AND retry_at <= {until}
-        ORDER BY retry_at, position LIMIT {BATCH_ROWS_MAX}"""
-    if due := [row_id for (row_id,) in session.rows(query)]:
-        release = f"UPDATE shadowq_outbox SET retry_at = NULL WHERE id IN ({AMONG_IDS} {{skip_locked}})"
-        session.change(release, ids=json.dumps(due))
+    for _ in range(2):
+        lane.wants_walk = True
+        while lane.has_work:
+            try:
+                if not lane.step(0) and lane.is_full:
+                    return
+            except LockedError:
+                if time.monotonic() > until_s:
+                    raise
+                time.sleep(POLL_S_MIN)

@@ -12,9 +12,10 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from shadowq.outbox import schema
-from shadowq.outbox.database import VARIABLE, Database, OutboxError, Session, database_at
+from shadowq.outbox.binding import Sender, log
+from shadowq.outbox.database import VARIABLE, Database, OutboxError, database_at
 from shadowq.outbox.relay import relay_now
-from shadowq.outbox.streams import Sender, log
+from shadowq.outbox.session import Session
 from shadowq.outbox.transactions import Transaction, django_app
 from shadowq.protocol.option_validation import may_ask, with_options
 from shadowq.protocol.relaying import Row, content_of, is_row_id
@@ -88,7 +89,9 @@ async def ainsert(transaction: Transaction, row: Row) -> None:
 def _insertion(transaction: Transaction, row: Row) -> tuple[str, dict[str, str]]:
     values = {name: value for name in _FILLED if (value := getattr(row, name))}
     statement = f"INSERT INTO shadowq_outbox ({', '.join(values)}) VALUES (:{', :'.join(values)})"
-    return statement + ("" if transaction.database.sqlite else " RETURNING CAST(pg_current_xact_id() AS text)"), values
+    return statement + (
+        "" if transaction.database.sqlite else f" RETURNING CAST(pg_current_xact_id() AS text), {schema.WAKE}"
+    ), values
 
 
 def _remember(database: Database, row_id: str, transaction_id: str | None) -> None:
@@ -151,7 +154,7 @@ def relay_for_test() -> bool:
     for database in list(used.values()) if test_senders else ():
         try:
             if not (database.is_busy and database.is_busy()):
-                has_sent |= relay_now(database, test_senders[-1])
+                has_sent |= relay_now(database, test_senders[-1], for_test=True)
         except OutboxError as error:  # It may be the database of an earlier test.
             log.warning("%s", error)
             used.pop(database.name, None)

@@ -7,6 +7,18 @@ from shadowq.protocol.relaying import ROW_BYTES_MAX, TABLE_VERSION
 
 TABLES: Final = ("shadowq_outbox", "shadowq_outbox_streams")
 TEXTS: Final = ("group_id", "deduplication_id", "subject", "traceparent", "create_with")
+INDEXES: Final = 5
+"""The two tables have so many, including those of their keys."""
+CHANNEL: Final = "shadowq_outbox"
+SLEEP_LOCK: Final = 0x5351 << 48
+"""A relay sleeps only while it holds the advisory lock with this number plus the table's oid: see sleep.py."""
+WAKE: Final = (
+    f"CAST(CASE WHEN NOT pg_try_advisory_xact_lock_shared({SLEEP_LOCK} + CAST(tableoid AS bigint)) "
+    f"THEN pg_notify('{CHANNEL}', '') END AS text)"
+)
+"""An insert that returns this expression keeps the relay awake until it commits, or else wakes it then."""
+HELD: Final = 10**12
+"""A row that waits for an operator has this ``retry_at``, which never comes."""
 
 
 def now(*, sqlite: bool) -> str:

@@ -1,157 +1,227 @@
-"""Sends the rows for one destination, a batch at a time. shadowq/protocol/relaying.py has the manager's side.
+"""Sends batches of rows to one destination, each exactly once. shadowq/protocol/relaying.py has the manager's side.
 
 Model: the destination's row in ``shadowq_outbox_streams`` is all the state. A relay *opens* a batch there, sends it,
 deletes the stored rows, marks the refused ones, and *closes* it. Any relay may take over at any of these steps.
+A stream begins with a new source if the queue has lost track of it. The queue may then have had some of the table's
+rows before. The stream's *doubt* says which, and is kept in a row of its own.
 Invariants: a stream has one open batch at most, and only a shard's answer closes it. Every change of a stream compares
 a stamp, so a relay that wakes late changes nothing. A row is deleted only after a shard has stored it.
 """
 
 import json
-import logging
 import secrets
-from collections.abc import Callable
-from typing import Any, Final
+from collections.abc import Collection, Mapping
+from typing import Final, NamedTuple
 
-import msgspec
 from msgspec.structs import replace
 
-from shadowq.outbox.database import Session
+from shadowq.outbox.binding import Binding, log
+from shadowq.outbox.session import EncodingError, Session
 from shadowq.protocol.errors import ProtocolError, ShadowQError
-from shadowq.protocol.relaying import BATCH_BYTES_MAX, BATCH_ROWS_MAX, Batch, Outcome, Report, Row
-from shadowq.protocol.value import peer_decoder
+from shadowq.protocol.relaying import BATCH_ROWS_MAX, CLUSTER, RELEASED, Batch, Outcome, Row
 from shadowq.v1 import ERROR_BYTES_MAX
 from shadowq.v1.texts import fitted
 
 RETRY_S_MAX: Final = 60
 """A refused row is tried again when it is twice as old, but after this time at the latest."""
+DOUBT_PREFIX: Final = "#doubt "
+UNREADABLE: Final = "The row has bytes that are not valid in the database's encoding, or not in Unicode."
 
-Sender = Callable[[bytes], bytes]
-"""It takes a request to a manager, and raises ShadowQError."""
-
-log = logging.getLogger("shadowq.outbox")
-_decode = peer_decoder(Outcome, "an answer to a relay")
-
-_COLUMNS: Final = """CAST(id AS text), destination, body, CAST(attributes AS text), group_id, deduplication_id, subject,
-    traceparent, create_with, version, CASE WHEN created < {now} THEN {now} - created ELSE 0 END"""
-_IS_NOT_HELD: Final = """AND NOT EXISTS (SELECT 1 FROM shadowq_outbox AS earlier WHERE earlier.retry_at IS NOT NULL
-    AND earlier.destination = :destination AND earlier.group_id = own.group_id AND earlier.position < own.position)"""
-AMONG_IDS: Final = "SELECT id FROM shadowq_outbox WHERE id IN {ids}"
-_IS_OPEN: Final = "destination = :destination AND batch_stamp = :stamp"
+_AT: Final = "{address} = :address AND stamp = :after_stamp"
+"""An old snapshot keeps each former version of a stream's row, and a lookup by its key would walk over them all."""
+_IS_OPEN: Final = f"{_AT} AND batch_stamp = :stamp"
+_STATE: Final = "CAST({address} AS text), source, position, stamp, batch, batch_stamp"
 
 
-def ask(send: Sender, request: Batch | Report) -> Outcome:
-    return _decode(send(msgspec.msgpack.encode(request)))
+class Doubt(NamedTuple):
+    """Of the rows up to ``sent_ms``, the history must tell. Those up to ``unknown_ms`` are held without asking.
+
+    An operator's release counts if it is newer than ``noted_ms``. The stream's source ``replaces`` this one.
+    """
+
+    sent_ms: int = 0
+    unknown_ms: int = 0
+    noted_ms: int = 0
+    replaces: int = 0
+
+
+class _State(NamedTuple):
+    address: str
+    source: int
+    position: int
+    after_stamp: int
+    ids: str | None
+    stamp: int | None
 
 
 def new_stamp() -> int:
     return 1 + secrets.randbits(61)
 
 
-def send_batch(session: Session, send: Sender, destination: str, resend_after_s: float | None = None) -> bool:
-    """Send the next batch, and return whether there may be more to do at once. Raises ShadowQError.
-
-    A batch that is open already is sent only if nobody has tried it for ``resend_after_s``.
-    """
-    query = "SELECT source, position, stamp, batch, batch_stamp FROM shadowq_outbox_streams WHERE destination = :name"
-    if not (found := session.rows(query, name=destination)):
-        add_stream(session, destination)
-        return True
-    source, position, after_stamp, ids, stamp = found[0]
-    if ids is None:
-        rows, stamp = _ready_rows(session, destination), new_stamp()
-        ids = json.dumps([row.id for row in rows])
-        opening = """UPDATE shadowq_outbox_streams SET batch = :ids, batch_stamp = :stamp, tried_at = {now}
-            WHERE destination = :destination AND stamp = :after_stamp AND batch IS NULL"""
-        if not (
-            rows and session.change(opening, ids=ids, stamp=stamp, destination=destination, after_stamp=after_stamp)
-        ):
-            return False
-    else:
-        claim = (
-            f"UPDATE shadowq_outbox_streams SET tried_at = {{now}} WHERE {_IS_OPEN} AND abs({{now}} - tried_at) >= :s"
-        )
-        if resend_after_s is None or not session.change(claim, destination=destination, stamp=stamp, s=resend_after_s):
-            return False
-        rows = _rows_again(session, destination, ids)
-    numbers = {row_id: number for number, row_id in enumerate(json.loads(ids), position + 1)}
-    numbered = sorted([(numbers[row.id], row) for row in rows], key=lambda one: one[0])
-    batch = Batch(destination, source, position, after_stamp, stamp, numbered)
-    try:
-        outcome = ask(send, batch)
-    except ShadowQError as error:
-        _record_error(session, ids, str(error))
-        if not rows:  # An operator has deleted them, perhaps because there is no such queue.
-            session.change(f"DELETE FROM shadowq_outbox_streams WHERE {_IS_OPEN}", destination=destination, stamp=stamp)
-        raise
-    _close(session, batch, outcome, position + len(numbers))
-    if outcome.waits_for:
-        _record_error(session, ids, outcome.waits_for)
-    return bool(outcome.stored or outcome.refused or not outcome.waits_for)
-
-
 def add_stream(session: Session, destination: str) -> None:
+    """It fails if the table has no key yet, as in the middle of a restore."""
     statement = """INSERT INTO shadowq_outbox_streams (destination, source, stamp)
-        VALUES (:destination, :source, :stamp) ON CONFLICT DO NOTHING"""
+        VALUES (:destination, :source, :stamp) ON CONFLICT (destination) DO NOTHING"""
     session.change(statement, destination=destination, source=new_stamp(), stamp=new_stamp())
 
 
-def _rows_again(session: Session, destination: str, ids: str) -> list[Row]:
-    """An operator may have given rows another destination. A missing queue may be declared only by a later row."""
-    query = f"SELECT {_COLUMNS} FROM shadowq_outbox WHERE id IN {{ids}} AND destination = :destination"
-    rows = [Row(*one) for one in session.rows(query, ids=ids, destination=destination)]
-    query = f"""SELECT create_with FROM (SELECT create_with FROM shadowq_outbox WHERE destination = :destination
-        AND retry_at IS NULL ORDER BY position DESC LIMIT {BATCH_ROWS_MAX}) AS newest WHERE create_with <> '' LIMIT 1"""
-    for (declared,) in session.rows(query, destination=destination) if rows else ():
-        rows = [replace(row, create_with="" if place else declared) for place, row in enumerate(rows)]
-    return rows
+def open_batches(session: Session, age_s: float) -> list[str]:
+    """Return the destinations whose open batch nobody has tried for so long."""
+    query = "SELECT destination FROM shadowq_outbox_streams WHERE batch IS NOT NULL AND abs({now} - tried_at) >= :s"
+    return [name for (name,) in session.rows(query, s=age_s)]
 
 
-def _ready_rows(session: Session, destination: str) -> list[Row]:
-    """No cursor passes over the table, so a row that commits after later ones is found all the same."""
-    query = f"""SELECT {_COLUMNS} FROM (
-        SELECT *, row_number() OVER before AS place, sum({{size}}) OVER before AS total FROM (
-            SELECT * FROM shadowq_outbox AS own WHERE destination = :destination AND retry_at IS NULL
-            {_IS_NOT_HELD if destination.endswith(".fifo") else ""} ORDER BY position LIMIT {BATCH_ROWS_MAX}
-        ) AS ready WINDOW before AS (ORDER BY position)
-    ) AS counted WHERE place = 1 OR total <= {BATCH_BYTES_MAX} ORDER BY position"""
-    return [Row(*one) for one in session.rows(query, destination=destination)]
+def delete_rows(session: Session, ids: Collection[str]) -> None:
+    if ids:
+        session.change("DELETE FROM shadowq_outbox WHERE {has_id}", ids=json.dumps(list(ids)))
 
 
-def _close(session: Session, batch: Batch, outcome: Outcome, position: int) -> None:
-    which: dict[str, Any] = {"destination": batch.destination, "stamp": batch.stamp}
-    if not {*outcome.stored, *outcome.refused} <= {row.id for _, row in batch.rows}:
-        raise ProtocolError("the manager's answer is about other rows")
-    if outcome.stored:
-        deletion = f"DELETE FROM shadowq_outbox WHERE id IN ({AMONG_IDS} {{fail_if_locked}})"
-        session.change(deletion, ids=json.dumps(outcome.stored))
-    by_error: dict[str, list[str]] = {}
-    for row_id, error in outcome.refused.items():
-        by_error.setdefault(fitted(error, ERROR_BYTES_MAX), []).append(row_id)
-    refusal = f"""UPDATE shadowq_outbox SET error = :error, retry_at = {{now}} +
-        CASE WHEN {{now}} - created BETWEEN 0 AND {RETRY_S_MAX} THEN {{now}} - created ELSE {RETRY_S_MAX} END
-        WHERE id IN ({AMONG_IDS} {{fail_if_locked}})
-        AND EXISTS (SELECT 1 FROM shadowq_outbox_streams WHERE {_IS_OPEN})"""
-    for error, ids in by_error.items():
-        session.change(refusal, error=error, ids=json.dumps(ids), **which)
-    if by_error:
-        log.warning(
-            "%s refuses %d rows, which stay in the outbox: %s", batch.destination, len(outcome.refused), min(by_error)
-        )
-    gap = ", gap = :lacks, gap_at = {now}" if outcome.lacks else ""
-    closing = f"""UPDATE shadowq_outbox_streams SET source = :source, position = :position, stamp = batch_stamp,
-        batch = NULL, batch_stamp = NULL {gap} WHERE {_IS_OPEN}"""
-    source, position = (new_stamp(), 0) if outcome.diverged else (batch.source, position)
-    is_closed = session.change(closing, source=source, position=position, lacks=outcome.lacks, **which)
-    if is_closed and outcome.lacks:
-        text = "%s was restored or created again, or this database is a copy: it may lack up to %d sent messages"
-        log.error(text, batch.destination, outcome.lacks)
-    elif is_closed and outcome.diverged:
-        text = "%s has newer rows of this database, which was restored or copied: rows that came back may be sent twice"
-        log.warning(text, batch.destination)
+def record_error(session: Session, ids: Collection[str], problem: str) -> None:
+    """Show operators why these rows wait. The error changes nothing else."""
+    statement = "UPDATE shadowq_outbox SET error = :error WHERE {has_id} AND coalesce(error, '') <> :error"
+    session.change(statement, error=fitted(problem, ERROR_BYTES_MAX), ids=json.dumps(list(ids)))
 
 
-def _record_error(session: Session, ids: str, problem: str) -> None:
-    """Show operators why these rows wait. Without a ``retry_at``, the error holds nothing up."""
-    statement = f"""UPDATE shadowq_outbox SET error = :error
-        WHERE id IN ({AMONG_IDS} AND retry_at IS NULL AND coalesce(error, '') <> :error {{skip_locked}})"""
-    session.change(statement, error=fitted(problem, ERROR_BYTES_MAX), ids=ids)
+class Stream:
+    """It remembers the stream's row for as long as only it changes that. Its methods raise ShadowQError."""
+
+    def __init__(self, session: Session, binding: Binding, destination: str) -> None:
+        self._session, self._binding, self._destination = session, binding, destination
+        self._state: _State | None = None
+        self._own_stamp = 0
+        self.doubt = Doubt()
+
+    def is_open(self) -> bool:
+        """Return whether a batch is open. ``doubt`` is then up to date, or else the next batch will not open."""
+        session, name = self._session, self._destination
+        while self._state is None:
+            for found in session.rows(f"SELECT {_STATE} FROM shadowq_outbox_streams WHERE destination = :n", n=name):
+                query = "SELECT position, batch_stamp, stamp, source FROM shadowq_outbox_streams WHERE destination = :n"
+                self.doubt = Doubt(*next(iter(session.rows(query, n=DOUBT_PREFIX + name)), ()))
+                self._state = _State(*found)
+            if self._state is None:
+                add_stream(session, name)
+        return self._state.ids is not None
+
+    def send(self, ids: list[str]) -> Outcome | None:
+        """Send these rows as the next batch, unless another relay has opened one since ``is_open``."""
+        opening = f"""UPDATE shadowq_outbox_streams SET batch = :ids, batch_stamp = :new, tried_at = {{now}}
+            WHERE {_AT} AND batch IS NULL RETURNING {_STATE}"""
+        return self._deliver(opening, is_again=False, ids=json.dumps(ids), new=new_stamp())
+
+    def resend(self, after_s: float) -> Outcome | None:
+        """Send the open batch, if this relay has tried it last, or nobody has for so long."""
+        claim = f"""UPDATE shadowq_outbox_streams SET tried_at = {{now}}
+            WHERE {_IS_OPEN} AND (batch_stamp = :own OR abs({{now}} - tried_at) >= :s) RETURNING {_STATE}"""
+        return self._deliver(claim, is_again=True, own=self._own_stamp, s=after_s)
+
+    def _deliver(self, claim: str, *, is_again: bool, **parameters: object) -> Outcome | None:
+        session, state, self._state = self._session, self._state, None
+        assert state is not None, "is_open comes first"
+        cluster = self._binding.bound().cluster
+        if not (claimed := session.rows(claim, **state._asdict() | parameters)):
+            return None
+        state = _State(*claimed[0])
+        self._own_stamp = stamp = state.stamp or 0
+        numbers = {row_id: number for number, row_id in enumerate(json.loads(state.ids or ""), state.position + 1)}
+        now_ms, rows = self._read(list(numbers))
+        rows = self._with_declaration(rows) if is_again and rows else rows
+        numbered = sorted([(numbers[row.id], row) for row in rows], key=lambda one: one[0])
+        start = state.source, state.position, state.after_stamp
+        try:
+            outcome = self._binding.ask(
+                Batch(self._destination, *start, stamp, numbered, cluster, now_ms, self.doubt.replaces)
+            )
+        except ShadowQError as error:
+            record_error(session, numbers, str(error))
+            if not rows:  # An operator has deleted them, perhaps because there is no such queue.
+                session.change(f"DELETE FROM shadowq_outbox_streams WHERE {_IS_OPEN}", **state._asdict())
+            raise
+        if not {*outcome.stored, *outcome.refused} <= {row.id for row in rows}:
+            raise ProtocolError("the manager's answer is about other rows")
+        delete_rows(session, outcome.stored)
+        self._refuse(state, outcome.refused | {row.id: UNREADABLE for row in rows if not row.body and state.position})
+        self._close(state, outcome, state.position + len(numbers))
+        if outcome.waits_for:
+            record_error(session, numbers, outcome.waits_for)
+        return outcome
+
+    def _read(self, ids: list[str]) -> tuple[int, list[Row]]:
+        """Return the database's time, and the rows. One that cannot be read has no body, so the manager refuses it.
+
+        An operator may have deleted rows, or given them another destination.
+        """
+        sqlite = self._session.database.sqlite
+        tags = f"""'$."{CLUSTER}"', '$."{RELEASED}"'"""
+        attributes = f"json_remove(attributes, {tags})" if sqlite else f"attributes - '{CLUSTER}' - '{RELEASED}'"
+        query = f"""SELECT {{now}}, created, CAST(id AS text), destination, body, CAST({attributes} AS text), group_id,
+            deduplication_id, subject, traceparent, create_with, version FROM shadowq_outbox WHERE {{has_id}}"""
+        try:
+            found = self._session.rows(query, ids=json.dumps(ids))
+        except EncodingError:
+            if len(ids) == 1:
+                return 0, [Row(ids[0], self._destination, "")]
+            parts = [self._read([one]) for one in ids]
+            return max(now_ms for now_ms, _ in parts), [row for _, rows in parts for row in rows]
+        now_ms = round(1000 * found[0][0]) if found else 0
+        rows = [Row(*one[2:], age_s=max(now_ms - round(1000 * max(one[1], 0)), 0) / 1000) for one in found]  # type: ignore[misc]
+        return now_ms, [row for row in rows if row.destination == self._destination]
+
+    def _with_declaration(self, rows: list[Row]) -> list[Row]:
+        """A missing queue may be declared only by a later row."""
+        query = f"""SELECT create_with FROM (SELECT create_with FROM shadowq_outbox WHERE retry_at IS NULL
+            AND (destination, position) >= (:name, (SELECT position FROM shadowq_outbox WHERE {{has_id}}))
+            AND destination <= :name ORDER BY destination DESC, position DESC LIMIT {BATCH_ROWS_MAX}
+        ) AS newest WHERE create_with <> '' LIMIT 1"""
+        for (declared,) in self._session.rows(query, name=self._destination, ids=json.dumps([rows[0].id])):
+            rows = [replace(row, create_with="" if place else declared) for place, row in enumerate(rows)]
+        return rows
+
+    def _refuse(self, state: _State, errors: Mapping[str, str]) -> None:
+        by_error: dict[str, list[str]] = {}
+        for row_id, error in errors.items():
+            by_error.setdefault(fitted(error, ERROR_BYTES_MAX), []).append(row_id)
+        refusal = f"""UPDATE shadowq_outbox SET error = :error, retry_at = {{now}} +
+            CASE WHEN {{now}} - created BETWEEN 0 AND {RETRY_S_MAX} THEN {{now}} - created ELSE {RETRY_S_MAX} END
+            WHERE {{has_id}} AND EXISTS (SELECT 1 FROM shadowq_outbox_streams WHERE {_IS_OPEN})"""
+        for error, ids in by_error.items():
+            self._session.change(refusal, **state._asdict() | {"error": error, "ids": json.dumps(ids)})
+        if by_error:
+            text = "%s refuses %d rows, which stay in the outbox: %s"
+            log.warning(text, self._destination, len(errors), min(by_error))
+
+    def _close(self, state: _State, outcome: Outcome, position: int) -> None:
+        self._note_doubt(state, outcome)
+        gap = ", gap = :lacks, gap_at = {now}" if outcome.lacks else ""
+        closing = f"""UPDATE shadowq_outbox_streams SET source = :source, position = :position, stamp = batch_stamp,
+            batch = NULL, batch_stamp = NULL {gap} WHERE {_IS_OPEN} RETURNING {_STATE}"""
+        start = {"source": new_stamp(), "position": 0} if outcome.diverged else {"position": position}
+        for closed in self._session.rows(closing, **state._asdict() | start, lacks=outcome.lacks):
+            self._state = _State(*closed) if state.position and not outcome.diverged else None
+            if outcome.lacks:
+                text = "%s was restored or created again: it may lack up to %d sent messages"
+                log.error(text, self._destination, outcome.lacks)
+            elif outcome.diverged:
+                text = "%s has newer rows of this database, which was restored or copied: its old rows will be checked"
+                log.warning(text, self._destination)
+
+    def _note_doubt(self, state: _State, outcome: Outcome) -> None:
+        """A queue that has gone back in time has forgotten what it got before the database was restored, too.
+
+        A queue that is ahead but names no newest row got its rows before version 7, so all present rows are in doubt.
+        """
+        bound, doubt = self._binding.bound(), self.doubt
+        if outcome.diverged:
+            unknown_ms = max(doubt.unknown_ms, bound.moved_ms if outcome.lacks else 0)
+            doubt = doubt._replace(unknown_ms=unknown_ms, replaces=0 if outcome.lacks else state.source)
+        elif not state.position:
+            newest_ms = outcome.newest_ms or (2**62 if doubt.replaces else 0)
+            doubt = doubt._replace(sent_ms=max(doubt.sent_ms, newest_ms))
+        if doubt != self.doubt and bound.cluster:
+            now_ms = round(1000 * self._session.rows("SELECT {now}")[0][0])
+            note = f"""INSERT INTO shadowq_outbox_streams (destination, position, batch_stamp, stamp, source)
+                SELECT :name, :sent_ms, :unknown_ms, :noted_ms, :replaces FROM shadowq_outbox_streams WHERE {_IS_OPEN}
+                ON CONFLICT (destination) DO UPDATE SET position = excluded.position, stamp = excluded.stamp,
+                batch_stamp = excluded.batch_stamp, source = excluded.source"""
+            doubt = doubt._replace(sent_ms=min(doubt.sent_ms, now_ms), noted_ms=now_ms)
+            self._session.change(note, name=DOUBT_PREFIX + self._destination, **state._asdict(), **doubt._asdict())

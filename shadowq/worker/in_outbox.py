@@ -9,8 +9,8 @@ from functools import partial
 from typing import Final
 
 from shadowq.outbox import rows, transactions
+from shadowq.outbox.binding import Sender
 from shadowq.outbox.messages import new_row
-from shadowq.outbox.streams import Sender
 from shadowq.protocol.errors import InvalidMessageError
 from shadowq.protocol.relaying import Row
 from shadowq.v1.attributes import attributes_of

@@ -1,18 +1,27 @@
 from __future__ import annotations
 
 import contextlib
+import json
+import math
 import sqlite3
 from urllib.parse import quote
 
 import boto3
+import msgspec
 import psycopg
 import pytest
 
 from shadowq import outbox
 from shadowq.outbox import rows
-from shadowq.outbox.database import Session, database_at
+from shadowq.outbox.arrivals import Arrivals
+from shadowq.outbox.binding import Binding
+from shadowq.outbox.database import database_at
+from shadowq.outbox.lanes import Lane
 from shadowq.outbox.relay import relay_now
+from shadowq.outbox.session import Session
+from shadowq.protocol.relaying import Batch, Request
 from shadowq_dev.testing import ShadowQ
+from shadowq_tools import cli
 from tests.postgres_server import PASSWORD, USER
 
 
@@ -54,6 +63,19 @@ class Db:
         return self.sql("SELECT body, error FROM shadowq_outbox ORDER BY position")
 
 
+def send_batch(session, server, send, destination, resend_after_s=math.inf):
+    """A new relay takes one step, and gives only its batch to ``send``. Return whether any rows were ready."""
+    binding = Binding(session, lambda data: (send if is_batch(data) else server)(data))
+    lane, ready = Lane(session, binding, destination), Arrivals(session).sweep()
+    lane.offer(*ready.get(destination, (1, 0)))
+    lane.step(min(resend_after_s, 1e9))
+    return destination in ready
+
+
+def is_batch(data):
+    return isinstance(msgspec.msgpack.decode(data, type=Request), Batch)
+
+
 def new_postgres_url(server):
     return f"postgresql://{USER}:{quote(PASSWORD, safe='')}@127.0.0.1:{server.port}/{server.new_database()}"
 
@@ -81,6 +103,31 @@ def _no_databases_of_other_tests():
     yield
     rows.used.clear()
     rows.recent.clear()
+
+
+@pytest.fixture
+def run(capsys, monkeypatch):
+    """It returns the exit status, the output, and the errors."""
+    monkeypatch.delenv("SHADOWQ_OUTBOX", raising=False)
+
+    def run(*arguments):
+        capsys.readouterr()
+        try:
+            status = cli.main(arguments)
+        except SystemExit as end:
+            status = end.code
+        return status, *capsys.readouterr()
+
+    return run
+
+
+@pytest.fixture
+def ask(run, db):
+    def ask(*arguments):
+        status, out, _ = run("outbox", *arguments, "--outbox", db.url, "--json")
+        return status, json.loads(out)
+
+    return ask
 
 
 class Server(ShadowQ):

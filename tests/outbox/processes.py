@@ -10,7 +10,7 @@ import sys
 from functools import partial
 from pathlib import Path
 
-from shadowq.outbox.relay import LEASE_S
+from shadowq.outbox.lease import LEASE_S
 from tests.waiting import wait_for
 
 SHOP = Path(__file__).parents[2] / "docs/examples/shop"
@@ -19,7 +19,7 @@ until = partial(wait_for, within_s=90)
 OPENING, DELETING = 1, 2
 """A relay is about to send a batch that it opens, and has had the shard's answer when it deletes."""
 TRAPS = f"""
-CREATE FUNCTION trap() RETURNS trigger LANGUAGE plpgsql AS
+CREATE FUNCTION trap() RETURNS trigger LANGUAGE plpgsql SET lock_timeout = 0 AS
     'BEGIN PERFORM pg_advisory_xact_lock_shared(CAST(TG_ARGV[0] AS bigint)); RETURN NEW; END';
 CREATE TRIGGER opening BEFORE UPDATE ON shadowq_outbox_streams FOR EACH ROW
     WHEN (OLD.batch IS NULL AND NEW.batch IS NOT NULL) EXECUTE FUNCTION trap({OPENING});

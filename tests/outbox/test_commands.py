@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import json
 import os
 import signal
 import sqlite3
@@ -14,41 +13,14 @@ import psycopg
 import pytest
 
 from shadowq.outbox.relay import relay_now, relaying
-from shadowq.outbox.streams import send_batch
 from shadowq.protocol.errors import ShadowQError
 from shadowq.text.terminal import FAILED, MISUSED
-from shadowq_tools import cli
 from shadowq_tools.local_cluster.ports import free_ports
-from tests.outbox.conftest import new_postgres_url
+from tests.outbox.conftest import new_postgres_url, send_batch
 from tests.waiting import wait_for
 
 CLOSED = f"127.0.0.1:{free_ports(1)[0]}"
 UNKNOWN = "00000000-0000-8000-8000-0000000000ff"
-
-
-@pytest.fixture
-def run(capsys, monkeypatch):
-    """It returns the exit status, the output, and the errors."""
-    monkeypatch.delenv("SHADOWQ_OUTBOX", raising=False)
-
-    def run(*arguments):
-        capsys.readouterr()
-        try:
-            status = cli.main(arguments)
-        except SystemExit as end:
-            status = end.code
-        return status, *capsys.readouterr()
-
-    return run
-
-
-@pytest.fixture
-def ask(run, db):
-    def ask(*arguments):
-        status, out, _ = run("outbox", *arguments, "--outbox", db.url, "--json")
-        return status, json.loads(out)
-
-    return ask
 
 
 def refuse(db, row_id, error="no"):
@@ -124,7 +96,7 @@ def test_retry_makes_rows_ready(db, ask, run):
     ids = db.send("q", "a", "b", "c")
     for one in ids:
         refuse(db, one)
-    held = "SELECT body FROM shadowq_outbox WHERE retry_at IS NOT NULL ORDER BY position"
+    held = "SELECT body FROM shadowq_outbox WHERE retry_at > 0 ORDER BY position"
     for wrong in ([], [ids[0], "--all"]):
         assert run("outbox", "retry", "--outbox", db.url, *wrong)[0] == FAILED
     assert ask("retry", ids[0], UNKNOWN) == (FAILED, {"retried": ids[:1]})
@@ -143,7 +115,7 @@ def test_delete_warns_of_an_open_batch_which_then_goes_on(db, ask, run, server):
     db.relay(server)
     stored, _ = db.send("q", "stored", "kept")
     with db.session() as session, pytest.raises(ShadowQError):
-        send_batch(session, loses_the_answer, "q")
+        send_batch(session, server._sender, loses_the_answer, "q")
     (later,) = db.send("q", "later")
     assert ask("delete", stored, later) == (0, {"deleted": sorted([stored, later]), "may_arrive": [stored]})
     relay_now(db.database, server._sender)

@@ -15,6 +15,7 @@ from shadowq.contrib.relay_sender import sender
 from shadowq.contrib.sqs_client import Address, SqsClient
 from shadowq.outbox.relay import relay_now
 from shadowq.protocol.relaying import Report
+from shadowq.text.terminal import FAILED
 from shadowq_tools import cli
 from shadowq_tools.cli.arguments import ATTENTION
 from tests.deployment.conftest import make_certificate
@@ -26,6 +27,7 @@ from tests.waiting import wait_for
 from tests.workers.guarded import ADMIN, guarded_cluster
 
 WELL, ILL = Report("shop", 1, 0, {}), Report("shop", 100, 2, {"a": 3, "b": 4})
+HOLDING = Report("shop", 100, 0, {}, held=18)
 
 
 def test_only_the_time_of_an_old_report_is_a_metric(monkeypatch):
@@ -40,9 +42,13 @@ def test_only_the_time_of_an_old_report_is_a_metric(monkeypatch):
         monkeypatch.setattr(module, "time", clock)
     reports.add(ILL, Principal("0" * 12))
     heard = {"report_timestamp_seconds": 1e9}
-    assert scrape(5) == heard | {"oldest_row_age_seconds": 100, "refused_rows": 2, "gap_rows": 7}
+    assert scrape(5) == heard | {"oldest_row_age_seconds": 100, "refused_rows": 2, "held_rows": 0, "gap_rows": 7}
     assert scrape(relay_metrics.FRESH_S) == heard
-    assert scrape(relay_reports.KEPT_S) == {}
+    reports.forget("shop")
+    assert scrape(60) == {"forgotten_timestamp_seconds": 1e9 + relay_metrics.FRESH_S}
+    reports.add(HOLDING, Principal("0" * 12))
+    assert scrape(61)["held_rows"] == 18
+    assert scrape(60 + relay_reports.KEPT_S) == {}
 
 
 @pytest.mark.parametrize(
@@ -50,16 +56,24 @@ def test_only_the_time_of_an_old_report_is_a_metric(monkeypatch):
     [
         ([], []),
         ([(ILL, 3)], ["relay-refused", "relay-late", "relay-gap"]),
+        ([(HOLDING, 3)], ["relay-held"]),
         ([(ILL, 500), (WELL, 3)], []),
         ([(WELL, 3), (ILL, 8)], []),
         ([(WELL, 500), (ILL, 100)], ["relay-silent"]),
     ],
 )
 def test_doctor_judges_the_newest_report(reports, kinds):
-    """The managers without a report lack the field, as those of 0.5.0 do."""
     look = healthy()
     for checkup, report in zip(look.checkups.values(), reports, strict=False):
         checkup["relays"] = [relay_checkup(*report)]
+    assert found(look) == [(kind, "outbox shop") for kind in kinds]
+
+
+@pytest.mark.parametrize(("forgotten_s", "kinds"), [(10, []), (200, ["relay-silent"])])
+def test_one_manager_can_forget_the_reports_of_all(forgotten_s, kinds):
+    look = healthy()
+    first, second, *_ = look.checkups.values()
+    first["relays"], second["forgotten_relays"] = [relay_checkup(WELL, 100)], {"shop": forgotten_s}
     assert found(look) == [(kind, "outbox shop") for kind in kinds]
 
 
@@ -92,4 +106,10 @@ def test_a_bridge_with_tls_and_a_key_reports_to_metrics_and_doctor(tmp_path, cap
             wait_for(lambda: any(line.endswith(" 1.0") for line in refused()), 60)
             capsys.readouterr()
             assert cli.main(["doctor", "--json", "--data", str(cluster.data_dir)]) == ATTENTION
-    assert "relay-refused" in [one["kind"] for one in json.loads(capsys.readouterr().out)["findings"]]
+        findings = json.loads(capsys.readouterr().out)["findings"]
+        (name,) = [one["where"].split()[1] for one in findings if one["kind"] == "relay-refused"]
+        assert cli.main(["outbox", "forget", "shop", "--data", str(cluster.data_dir)]) == FAILED
+        assert name in capsys.readouterr().err
+        assert cli.main(["outbox", "forget", name, "--data", str(cluster.data_dir)]) == 0
+        cli.main(["doctor", "--json", "--data", str(cluster.data_dir)])
+    assert "relay-" not in capsys.readouterr().out

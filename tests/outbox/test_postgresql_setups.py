@@ -67,7 +67,7 @@ def test_a_relay_that_is_frozen_within_a_batch_holds_nothing_in_pgbouncer(pg, po
         }
         pooled.send("steps.fifo", *sent[:10], group="g")
         until(lambda: not pg.waiting())
-        sources = pg.sql("SELECT source FROM shadowq_outbox_streams WHERE destination <> ''")
+        sources = pg.sql("SELECT source FROM shadowq_outbox_streams WHERE destination = 'steps.fifo'")
         with trap(pg, OPENING) as caught:
             pooled.send("steps.fifo", *sent[10:20], group="g")
             frozen, _ = caught()
@@ -80,7 +80,7 @@ def test_a_relay_that_is_frozen_within_a_batch_holds_nothing_in_pgbouncer(pg, po
         until(lambda: not pg.waiting(), what="the relay that was frozen works again")
         until(lambda: leader(pg) == frozen)
     assert server.bodies("steps.fifo") == sent
-    assert pg.sql("SELECT source FROM shadowq_outbox_streams WHERE destination <> ''") == sources
+    assert pg.sql("SELECT source FROM shadowq_outbox_streams WHERE destination = 'steps.fifo'") == sources
     assert not any("shadowq.outbox" in (tmp_path / name).read_text() for name in workers)
 
 

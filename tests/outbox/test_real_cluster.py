@@ -11,13 +11,14 @@ import pytest
 from shadowq import BlockingClient, outbox
 from shadowq.contrib import relay_sender
 from shadowq.contrib.sqs_client import Address, SqsClient
-from shadowq.outbox.relay import relay_now, report_of
-from shadowq.outbox.streams import send_batch
+from shadowq.outbox.relay import relay_now
+from shadowq.outbox.survey import report_of
 from shadowq.protocol.errors import ShadowQError
 from shadowq.worker import in_outbox
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
 from tests.backups import Place, shadowq
+from tests.outbox.conftest import send_batch
 from tests.outbox.processes import (
     TRAPS,
     bodies,
@@ -72,7 +73,7 @@ def without_answer(db, send, queue):
         raise ShadowQError("the answer is lost")
 
     with db.session() as session, pytest.raises(ShadowQError, match="the answer is lost"):
-        send_batch(session, loses_the_answer, queue)
+        send_batch(session, send, loses_the_answer, queue)
 
 
 @pytest.fixture(scope="module")

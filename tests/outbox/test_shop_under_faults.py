@@ -145,7 +145,7 @@ def test_each_committed_order_has_its_tasks_and_events_once_and_no_other_has_any
 
         client = BlockingClient(",".join(cluster.addresses("grpc").values()))
         batches = logged_batches(cluster, "orders")
-        _check_tasks(stored_rows(batches), jobs)
+        check_tasks(stored_rows(batches), jobs)
         for queue in SUBSCRIBERS:
             assert sorted(map(int, bodies(take_all(sqs, queue, len(jobs))))) == sorted(jobs)
         entries = [body.split() for body in bodies(take_all(sqs, "ledger.fifo", len(jobs)))]
@@ -169,7 +169,7 @@ def _check_fates(printed, jobs):
     }
 
 
-def _check_tasks(tasks, jobs):
+def check_tasks(tasks, jobs):
     """The arguments of ``charge`` and ``ship`` name both items of an order, and those of ``reserve`` one."""
     found = Counter(("ship" if one["id"] in jobs.values() else "", *_items(one["body"])) for one in tasks)
     wanted = Counter()

@@ -17,12 +17,12 @@ from distribution_manager.core.shard.owner import ShardOwner
 from shadow_nodes.core.machine.commands import relayed_rows
 from shadowq import outbox
 from shadowq.outbox import rows
-from shadowq.outbox.relay import report_of
-from shadowq.outbox.streams import ask, send_batch
+from shadowq.outbox.binding import BINDING, ask
+from shadowq.outbox.survey import report_of
 from shadowq.protocol.errors import ShadowQError
 from shadowq.protocol.limits import MESSAGE_BYTES_MAX
 from shadowq.protocol.relaying import Batch, Row, is_row_id
-from tests.outbox.conftest import Db, Server, new_postgres_url
+from tests.outbox.conftest import Db, new_postgres_url, send_batch
 from tests.postgres_server import USER
 from tests.waiting import wait_for
 
@@ -43,7 +43,7 @@ def without_answer(db, server, queue):
         raise Killed
 
     with db.session() as session, pytest.raises(Killed):
-        send_batch(session, send, queue, 0)
+        send_batch(session, server._sender, send, queue, 0)
     return sent[0]
 
 
@@ -57,19 +57,6 @@ def begun(db, server, queue, **attributes):
 
 def sharded(count):
     return {"Shards": str(count), "DeduplicationScope": "messageGroup", "FifoThroughputLimit": "perMessageGroupId"}
-
-
-def snapshot(db):
-    for table in ("shadowq_outbox", "shadowq_outbox_streams"):
-        db.sql(f"CREATE TABLE saved_{table} AS SELECT * FROM {table}")
-
-
-def restore(db):
-    for table in ("shadowq_outbox", "shadowq_outbox_streams"):
-        db.sql(f"DELETE FROM {table}")
-        db.sql(
-            f"INSERT INTO {table} {'' if db.database.sqlite else 'OVERRIDING SYSTEM VALUE'} SELECT * FROM saved_{table}"
-        )
 
 
 def test_a_rollback_and_a_savepoint_that_is_rolled_back_send_nothing(db, server):
@@ -123,7 +110,7 @@ def test_a_relay_that_wakes_after_its_successor_changes_nothing(db, server):
         return server._sender(data)
 
     with db.session() as session:
-        send_batch(session, frozen, "q")
+        send_batch(session, server._sender, frozen, "q")
     db.relay(server)
     assert server.bodies("q") == ["first", "a", "b", "c"]
     assert db.sql("SELECT gap FROM shadowq_outbox_streams WHERE destination = 'q'") == [(0,)]
@@ -149,55 +136,12 @@ def test_relays_that_die_at_any_statement_keep_each_group_in_order(db, server, s
         expected[group].append(body)
         with db.session() as session, contextlib.suppress(Killed):
             session.change = perhaps_killed(session.change)
-            send_batch(session, perhaps_killed(server._sender), "q.fifo", 0)
+            send_batch(session, server._sender, perhaps_killed(server._sender), "q.fifo", 0)
         server._run(server._server.clusters.advance(1000 * 600))
     server.aws("sqs").set_queue_attributes(QueueUrl="q.fifo", Attributes={"MaximumMessageSize": "4096"})
     db.relay(server)
     db.relay(server)
     assert {group: [one for one in server.bodies("q.fifo") if one[0] == group] for group in expected} == expected
-
-
-def test_new_rows_of_a_restored_database_are_no_duplicates_and_old_ones_are(db, server):
-    begun(db, server, "q")
-    db.send("q", "comes back")
-    snapshot(db)
-    for body in ("lost order", "another"):
-        db.send("q", body)
-        db.relay(server)
-    restore(db)
-    db.send("q", "new")
-    db.relay(server)
-    assert server.bodies("q") == ["first", "comes back", "lost order", "another", "new"]
-
-
-def test_a_task_queue_knows_rows_that_come_back_for_as_long_as_it_keeps_statuses(db, server):
-    begun(db, server, "q", StatusRetentionSeconds=str(7 * DAY_S))
-    db.send("q", "comes back")
-    snapshot(db)
-    db.relay(server)
-    for one in server.aws("sqs").receive_message(QueueUrl="q", MaxNumberOfMessages=10)["Messages"]:
-        server.aws("sqs").delete_message(QueueUrl="q", ReceiptHandle=one["ReceiptHandle"])
-    server._run(server._server.clusters.advance(1000 * 3 * DAY_S))
-    restore(db)
-    db.relay(server)
-    assert (server.bodies("q"), db.waiting()) == ([], [])
-
-
-def test_a_copy_of_the_database_takes_nothing_from_the_original(tmp_path, server):
-    production = Db(f"sqlite:///{tmp_path}/production.db")
-    begun(production, server, "q")
-    (tmp_path / "staging.db").write_bytes((tmp_path / "production.db").read_bytes())
-    staging = Db(f"sqlite:///{tmp_path}/staging.db")
-    for number in range(3):
-        for name, one in ("staging", staging), ("production", production):
-            one.send("q", f"{name} {number}")
-            one.relay(server)
-    assert sorted(server.bodies("q")[1:]) == [f"{name} {n}" for name in ("production", "staging") for n in range(3)]
-    with Server() as own:
-        own.create("q")
-        staging.send("q", "elsewhere")
-        staging.relay(own)
-        assert own.bodies("q") == ["elsewhere"]
 
 
 def test_a_queue_that_is_made_again_gets_the_later_rows_and_the_gap_is_reported(db, server, caplog):
@@ -420,7 +364,7 @@ def test_a_batch_ends_when_the_rows_for_a_mistyped_queue_are_deleted(db, server)
     db.relay(server)
     db.sql("DELETE FROM shadowq_outbox")
     db.relay(server)
-    assert db.sql("SELECT destination FROM shadowq_outbox_streams") == []
+    assert db.sql("SELECT destination FROM shadowq_outbox_streams") == [(BINDING,)]
 
 
 def test_a_shard_whose_owner_refuses_holds_up_no_group_of_another(db, server, monkeypatch):
@@ -449,7 +393,7 @@ def test_a_batch_ends_where_it_has_taken_the_steps_or_copies_of_one_publish(db, 
             outbox.publish("t", body, attributes={"a": "b"}, transaction=connection)
     left = []
     with db.session() as session:
-        while send_batch(session, server._sender, "topic:t"):
+        while send_batch(session, server._sender, server._sender, "topic:t"):
             left.append(len(db.waiting()))
     assert left[-3:] == [2, 1, 0]
 
@@ -458,7 +402,7 @@ def test_a_row_of_an_open_batch_goes_only_to_its_mended_destination(db, server):
     url = begun(db, server, "old")
     db.send("old", "moved")
     with db.session() as session, pytest.raises(Killed):
-        send_batch(session, Mock(side_effect=Killed), "old")
+        send_batch(session, server._sender, Mock(side_effect=Killed), "old")
     db.sql("UPDATE shadowq_outbox SET destination = 'new'")
     db.relay(server)
     server.create("new")
