@@ -95,7 +95,7 @@ release: .venv-release/.ready ## build and tag a release; uploads nothing (see C
 
 clean: ## remove virtual environments, caches and build output; data directories stay
 	rm -rf .venv .venv-bench .venv-release .venv-train .venv-celery .venv-django .venv-lowest .venv-docs .venv-3.15
-	rm -rf .aws-sdk-cpp .brokers .kubernetes .minio .python3.15 build dist *.egg-info client/build client/*.egg-info
+	rm -rf .aws-sdk-cpp .brokers .kubernetes .minio .postgresql .python3.15 build dist *.egg-info client/build client/*.egg-info
 	rm -rf .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage*
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
@@ -160,6 +160,7 @@ test-chart: $(READY) chart-programs ## lint, install and upgrade the Helm chart 
 
 test-long: $(READY) postgresql brokers ## the tests marked "slow" or "long"; over two hours
 	@$(INSTALL) prometheus prometheus-alertmanager faketime haproxy nginx keepalived ip curl minio pgbouncer
+	@$(INSTALL) postgresql-15 postgresql-newest
 	@$(INSTALL) aws-sdk-cpp aws-sdk-go aws-sdk-ruby async-aws buildah mmdebstrap podman runc
 	PATH="$(CURDIR)/.minio/bin:$$PATH" $(BIN)/pytest -n 3 --dist loadgroup -m "(slow or long) and not chart" -rsfE --durations=12 $(ARGS)
 
@@ -175,6 +176,10 @@ sim: $(READY) ## deterministic simulation with faults (MINUTES=10 JOBS=2, or ARG
 test-postgresql: $(READY) postgresql ## the PostgreSQL store, and the drills with every node on it
 	$(BIN)/pytest -rs -k postgres tests/unit/shadow_nodes/storage tests/drills/test_postgresql.py $(ARGS)
 	$(BIN)/pytest -rs --on-postgresql tests/drills -k "not (postgresql or planted)" $(ARGS)
+
+test-outbox: $(READY) postgresql ## the outbox, also for a long time on PostgreSQL 15 and the newest; needs micromamba
+	@$(INSTALL) pgbouncer postgresql-15 postgresql-newest
+	$(BIN)/pytest -rs --durations=5 tests/outbox $(ARGS)
 
 # The tests create and delete topics named shadowq-test-*.
 test-kafka: $(READY) brokers ## the Kafka bridge under repeated crashes (KAFKA=host:port uses your brokers)

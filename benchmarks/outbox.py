@@ -101,10 +101,17 @@ class Bench:
         return found[count // 10 :]
 
     def drain(self, system: str, backlog: int, seconds_max: float) -> list[str]:
-        """The time runs from the worker's start."""
+        """The time runs from the worker's start. PostgreSQL has last seen the outbox empty, as it has a healthy one.
+
+        Procrastinate gets fresh statistics.
+        """
+        self.order(OURS, 0)
+        self._connection.execute(COPIES[OURS], [1000])
+        self._connection.execute("DELETE FROM shadowq_outbox")
+        self._connection.execute("VACUUM (ANALYZE, TRUNCATE false) shadowq_outbox")
         self.order(system, 0)
         self._connection.execute(COPIES[system], [backlog])
-        self._connection.execute("VACUUM ANALYZE")
+        self._connection.execute("VACUUM ANALYZE procrastinate_jobs")
         began_s, count, took_s = time.time(), 0, 0.0
         with self.worker(system) as (pid, lines):
             while count < backlog and took_s < seconds_max:

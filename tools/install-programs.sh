@@ -42,6 +42,8 @@ for name in "$@"; do
         mkfs.xfs) debian mkfs.xfs xfsprogs ;;
         promtool) debian promtool prometheus ;;
         postgresql) ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 || debian initdb postgresql ;;
+        postgresql-15) conda_forge .postgresql/15 initdb postgresql=15 ;;
+        postgresql-newest) conda_forge .postgresql/newest initdb postgresql ;;
         rabbitmq) [ -d /usr/lib/rabbitmq ] || debian rabbitmq-server rabbitmq-server ;;
         kubernetes) conda_forge .kubernetes helm kubernetes-helm=4.2 kubernetes-server=1.34 kubernetes-client=1.34 ;;
         aws-sdk-cpp) debian g++ g++ && conda_forge .aws-sdk-cpp curl-config aws-sdk-cpp=1.11 ;;
