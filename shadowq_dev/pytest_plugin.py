@@ -6,7 +6,7 @@ Every pytest run imports this module, so it imports ShadowQ only when a test nee
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from importlib import import_module
 from typing import TYPE_CHECKING
 
@@ -19,6 +19,10 @@ if TYPE_CHECKING:
 QUEUES = "shadowq_queues"
 SEPARATE_REGIONS = "shadowq_separate_regions"
 REDIRECT = "shadowq_redirect"
+_REMEDY = f"Correct them, or create their queues and topics, for example with the option {QUEUES}."
+_HAS_FIXTURE = pytest.StashKey[bool]()
+_reported: set[str] = set()
+"""These rows have failed a test. They must not fail the later tests of the same database."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -28,7 +32,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 @pytest.fixture
-def shadowq(monkeypatch: pytest.MonkeyPatch, pytestconfig: pytest.Config) -> Iterator[ShadowQ]:
+def shadowq(
+    monkeypatch: pytest.MonkeyPatch, pytestconfig: pytest.Config, request: pytest.FixtureRequest
+) -> Iterator[ShadowQ]:
     """ShadowQ for this test alone. The clients of this process and its children use it without further settings."""
     from shadowq_dev.declared_queues import joined  # noqa: PLC0415
     from shadowq_dev.queue_file import read_queue_file  # noqa: PLC0415
@@ -44,7 +50,27 @@ def shadowq(monkeypatch: pytest.MonkeyPatch, pytestconfig: pytest.Config) -> Ite
             _redirect(monkeypatch, running)
         monkeypatch.delenv("SHADOWQ_OUTBOX", raising=False)  # It may name the developer's own database.
         with running.relaying():
+            request.node.stash[_HAS_FIXTURE] = True
+            if hasattr(request.instance, "addCleanup"):  # Django's test cases undo their rows before pytest goes on.
+                request.instance.addCleanup(_require_sent_rows)
             yield running
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
+    """The rows are checked before any fixture can remove the database."""
+    yield
+    if _HAS_FIXTURE in item.stash:
+        _require_sent_rows()
+
+
+def _require_sent_rows() -> None:
+    unsent = import_module("shadowq.outbox.rows").unsent_in_test()
+    problems = sorted({problem for row_id, problem in unsent.items() if row_id not in _reported})
+    _reported.update(unsent)
+    if problems:
+        lines = "The test has committed messages that cannot leave the outbox.", *problems, _REMEDY
+        pytest.fail("\n".join(lines), pytrace=False)
 
 
 def _redirect(monkeypatch: pytest.MonkeyPatch, running: ShadowQ) -> None:

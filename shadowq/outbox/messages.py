@@ -56,7 +56,7 @@ def _insert(row: Row, options: Options) -> str:
 
 async def _ainsert(row: Row, options: Options) -> str:
     found = await acurrent(options.get("transaction"))
-    await rows.ainsert(found or (await django_app().in_its_thread(_default)() if django_app() else _default()), row)
+    await rows.ainsert(found or (await django_app().in_its_thread(_default)() if django_app() else _default()), [row])
     return row.id
 
 

@@ -1,22 +1,33 @@
 """Inserts rows, and finds those that still wait.
 
-Invariant: a row leaves its table only after its queue has stored it. So a task that is looked for in the table first,
-and then in the queue, cannot be missed.
+Invariants: every insert goes through ``_statements``, into the table that relays read. A row leaves that table only
+after its queue has stored it. So a task that is looked for in the table first, and then in the queue, cannot be missed.
+For the same reason, a direct send cannot overtake a row of its FIFO group if the table has none. If it has one, the
+send becomes a row behind it.
 """
 
+import asyncio
 import contextlib
 import hashlib
+import json
 import os
+import re
+import sqlite3
+import threading
 import time
-from collections.abc import Iterator, Sequence
-from typing import Final, NamedTuple
+import weakref
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from itertools import filterfalse
+from typing import Any, Final, NamedTuple
 
-from shadowq.outbox import schema
+from shadowq.outbox import schema, search_path
 from shadowq.outbox.binding import Sender, log
 from shadowq.outbox.database import VARIABLE, Database, OutboxError, database_at
 from shadowq.outbox.relay import relay_now
 from shadowq.outbox.session import Session
-from shadowq.outbox.transactions import Transaction, django_app
+from shadowq.outbox.transactions import ENDED, Transaction, django_app
+from shadowq.protocol.batches import in_batches
+from shadowq.protocol.limits import MIB
 from shadowq.protocol.option_validation import may_ask, with_options
 from shadowq.protocol.relaying import Row, content_of, is_row_id
 from shadowq.protocol.task_options import STATUS_RETENTION
@@ -24,7 +35,21 @@ from shadowq.settings import variable
 
 RECENT_MAX: Final = 1_000
 """The process remembers the transactions of so many of its rows."""
+INSERT_ROWS_MAX, INSERT_BYTES_MAX = 1_000, 4 * MIB
+"""These bound the rows of one statement. They are its only parameter, in JSON."""
+LINGER_S: Final = 1.0
+"""Looks at a table share a connection for this long."""
 _FILLED: Final = ("id", "destination", "body", "attributes", *schema.TEXTS)
+_CASTS: Final = {"id": "uuid", "attributes": "jsonb"}
+_FROM_JSON: Final = {
+    True: f"""{", ".join(f"json_extract(value, '$[{place}]')" for place in range(len(_FILLED)))}
+        FROM json_each(:rows) ORDER BY key""",
+    False: f"""{", ".join(f"CAST(value ->> {at} AS {_CASTS.get(name, 'text')})" for at, name in enumerate(_FILLED))}
+        FROM jsonb_array_elements(CAST(CAST(:rows AS text) AS jsonb)) WITH ORDINALITY ORDER BY ordinality
+        RETURNING CAST(pg_current_xact_id() AS text), {schema.WAKE}""",
+}
+"""The key tells whether the database is SQLite."""
+_lacks_table = re.compile(r'no such table|shadowq_outbox" does not exist').search
 
 used: dict[str, Database] = {}
 """These are the databases in which this process has inserted or relayed, by name."""
@@ -32,10 +57,27 @@ recent: dict[str, tuple[Database, str | None]] = {}
 """This has the database of each of the latest rows, and the id of its transaction in PostgreSQL."""
 test_senders: list[Sender] = []
 """While a test's server or a drain runs, the last of these reaches it."""
+_tables: weakref.WeakKeyDictionary[Database, str] = weakref.WeakKeyDictionary()
+"""This has the qualified name of the table, for each database of PostgreSQL in which this process has inserted."""
+_ordered: set[tuple[str, str]] = set()
+"""These are the names of each database and FIFO destination for which this process has inserted."""
+_sessions: dict[tuple[int, str, str], _SharedSession] = {}
 
 
 class UncommittedError(OutboxError):
     """The task's transaction is still open or was rolled back, so to wait for the task would be in vain."""
+
+
+class _SharedSession(Session):
+    """Its last user closes it, unless that is a forked process."""
+
+    def __init__(self, database: Database) -> None:
+        super().__init__(database)
+        self._opener_pid = os.getpid()
+
+    def __del__(self, getpid: Callable[[], int] = os.getpid) -> None:
+        if self._opener_pid == getpid():
+            self.__exit__()
 
 
 class Waiting(NamedTuple):
@@ -74,32 +116,115 @@ def insert(transaction: Transaction, rows: Sequence[Row], alias: str = "") -> No
     """
     if transaction.execute is None:
         raise TypeError("this transaction is asynchronous: use asubmit, asend or apublish")
-    for row in rows:
-        transaction_id = transaction.execute(*_insertion(transaction, row))
-        _remember(transaction.database, alias or row.id, transaction_id)
+    statements, answer = _statements(transaction, rows, alias), None
+    while step := statements.send(answer):
+        answer = transaction.execute(*step)
 
 
-async def ainsert(transaction: Transaction, row: Row) -> None:
+async def ainsert(transaction: Transaction, rows: Sequence[Row]) -> None:
     if transaction.aexecute is None:
-        insert(transaction, [row])
-    else:
-        _remember(transaction.database, row.id, await transaction.aexecute(*_insertion(transaction, row)))
+        return insert(transaction, rows)
+    statements, answer = _statements(transaction, rows), None
+    while step := statements.send(answer):
+        answer = await transaction.aexecute(*step)
 
 
-def _insertion(transaction: Transaction, row: Row) -> tuple[str, dict[str, str]]:
-    values = {name: value for name in _FILLED if (value := getattr(row, name))}
-    statement = f"INSERT INTO shadowq_outbox ({', '.join(values)}) VALUES (:{', :'.join(values)})"
-    return statement + (
-        "" if transaction.database.sqlite else f" RETURNING CAST(pg_current_xact_id() AS text), {schema.WAKE}"
-    ), values
+def _statements(
+    transaction: Transaction, rows: Sequence[Row], alias: str = ""
+) -> Generator[tuple[str, Mapping[str, object]] | None, Any]:
+    """Yield each statement with its parameters, and take its answer. None follows the last."""
 
+    def run(statement: str, **parameters: object) -> Generator[tuple[str, Mapping[str, object]], Any, Any]:
+        answer = yield statement, parameters
+        if transaction.has_ended():  # Another task or thread has ended it meanwhile.
+            raise OutboxError(ENDED)
+        return answer
 
-def _remember(database: Database, row_id: str, transaction_id: str | None) -> None:
-    used[database.name] = database
-    recent[row_id] = database, transaction_id and str(int(transaction_id))  # SQL_ASCII makes it bytes.
+    database = transaction.database
+    if not database.sqlite and database not in _tables:
+        _tables[database] = search_path.table_of(transaction, (yield from run(search_path.QUERY)))
+    statement = f"INSERT INTO {_table(database)} ({', '.join(_FILLED)}) SELECT {_FROM_JSON[database.sqlite]}"
+    encoded = ((row, json.dumps([getattr(row, name) for name in _FILLED], ensure_ascii=False)) for row in rows)
+    for batch in in_batches(encoded, lambda one: len(one[1].encode()), INSERT_ROWS_MAX, INSERT_BYTES_MAX):
+        transaction_id = yield from run(statement, rows=f"[{','.join(text for _, text in batch)}]")
+        used[database.name] = database
+        for row, _ in batch:
+            recent[alias or row.id] = database, transaction_id and str(int(transaction_id))  # SQL_ASCII gives bytes.
+            if row.destination.endswith(".fifo"):
+                _ordered.add((database.name, row.destination))
     if len(recent) > 2 * RECENT_MAX:
         for old in list(recent)[:-RECENT_MAX]:
             recent.pop(old, None)
+    yield None
+
+
+def _table(database: Database) -> str:
+    return _tables.get(database, "shadowq_outbox")
+
+
+def _session(database: Database) -> Session:
+    """To connect to PostgreSQL takes many times as long as a look. The session closes when nobody refers to it."""
+    if database.sqlite or database.is_busy:
+        return _SharedSession(database)
+    if (session := _sessions.get(key := (os.getpid(), database.name, _table(database)))) is None:
+        session = _sessions[key] = _SharedSession(database)
+        (timer := threading.Timer(LINGER_S, _sessions.pop, (key, None))).daemon = True
+        timer.start()
+    return session
+
+
+def may_overtake(queue: str) -> bool:
+    """Return whether a direct send to this queue has to ask ``behind`` first."""
+    return queue.endswith(".fifo") and _knows_outbox()
+
+
+def behind(queue: str, groups: Iterable[str]) -> Transaction | None:
+    """If committed rows of these FIFO groups wait, return what commits further rows behind them. Raises OutboxError.
+
+    A test has no databases but those that it has used.
+    """
+    is_test = test_senders or (django_app() and django_app().runs_tests())
+    named = {one.name: one for one in ([] if is_test else configured())}
+    for database in (used | named).values():
+        try:
+            if _has_rows(session := _session(database), queue, json.dumps([*set(groups)])):
+                break
+        except OutboxError as error:
+            if _lacks_table(str(error)):
+                continue
+            if database.name in named or (not is_test and (database.name, queue) in _ordered):
+                raise OutboxError(f"a send to {queue} must not overtake the rows of its group: {error}") from error
+            log.warning("%s", error)
+    else:
+        return None
+
+    def execute(statement: str, parameters: Mapping[str, object]) -> Any:
+        return next((row[0] for row in session.rows(statement, **parameters)), None)
+
+    return Transaction(database, execute, is_over=True, connects_like_relays=database.name in named)
+
+
+def _has_rows(session: Session, queue: str, groups: str) -> bool:
+    """Each half of the query has an index. A replica's rows do not count, since its primary has the truth."""
+    database = session.database
+    each = "json_each(:groups)" if database.sqlite else "json_array_elements_text(CAST(:groups AS json))"
+    look = f"SELECT 1 FROM {_table(database)} WHERE destination = :queue AND group_id IN (SELECT value FROM {each})"
+    query = f"SELECT (EXISTS ({look} AND retry_at IS NULL) OR EXISTS ({look} AND retry_at IS NOT NULL))"
+    query += "" if database.sqlite else " AND current_setting('transaction_read_only') = 'off'"
+    return not is_busy(database) and bool(session.rows(query, queue=queue, groups=groups)[0][0])
+
+
+def is_busy(database: Database) -> bool:
+    """A test may have closed the connection that it has lent."""
+    with contextlib.suppress(sqlite3.ProgrammingError):
+        return bool(database.is_busy and database.is_busy())
+    return False
+
+
+async def in_thread[T](call: Callable[[], T]) -> T:
+    """A connection of sqlite3 that a test lends is bound to this thread. Those of Django are not."""
+    is_bound = any(one.is_busy for one in used.copy().values()) and not django_app()
+    return call() if is_bound else await asyncio.to_thread(call)
 
 
 def configured(url: str = "") -> list[Database]:
@@ -110,29 +235,37 @@ def configured(url: str = "") -> list[Database]:
 
 def may_wait(task: str) -> bool:
     """Return whether a task with this id or name may be in an outbox that this process knows."""
-    return bool((used or django_app() or variable(VARIABLE)) and is_row_id(task))
+    return _knows_outbox() and bool(is_row_id(task))
+
+
+def _knows_outbox() -> bool:
+    return bool(used or django_app() or variable(VARIABLE))
 
 
 def find(row_id: str) -> Waiting | None:
     """Return the row if it still waits. Raises UncommittedError, and OutboxError."""
     database, transaction_id = recent.get(row_id, (None, None))
-    if database is not None and database.is_busy is not None and database.is_busy():
+    if database is not None and is_busy(database):
         raise uncommitted(row_id)
     relay_for_test()
     for one in [database] if database else ({one.name: one for one in configured()} | used).values():
         try:
-            with Session(one) as session:
-                status = "SELECT pg_xact_status(CAST(:id AS xid8)) <> 'committed'"
-                if transaction_id and not one.is_busy and session.rows(status, id=transaction_id)[0][0]:
-                    raise uncommitted(row_id)
-                query = "SELECT body, coalesce(error, '') FROM shadowq_outbox WHERE id = :id"
-                for found in session.rows(query, id=row_id):
-                    return Waiting(*found)
+            session, status = _session(one), "SELECT pg_xact_status(CAST(:id AS xid8)) <> 'committed'"
+            if transaction_id and not one.is_busy and session.rows(status, id=transaction_id)[0][0]:
+                raise uncommitted(row_id)
+            for found in session.rows(f"SELECT body, coalesce(error, '') FROM {_table(one)} WHERE id = :id", id=row_id):
+                return Waiting(*found)
         except OutboxError as error:
             if database is not None:
                 raise
             log.warning("cannot look for task %s: %s", row_id, error)
     return None
+
+
+def body_in(transaction: Transaction, row_id: str) -> str | None:
+    """Return the body of a row as this transaction sees it."""
+    query = f"SELECT max(body) FROM {_table(transaction.database)} WHERE id = :id"
+    return transaction.execute(query, {"id": row_id}) if transaction.execute else None
 
 
 def uncommitted(row_id: str) -> UncommittedError:
@@ -153,9 +286,20 @@ def relay_for_test() -> bool:
     has_sent = False
     for database in list(used.values()) if test_senders else ():
         try:
-            if not (database.is_busy and database.is_busy()):
+            if not is_busy(database):
                 has_sent |= relay_now(database, test_senders[-1], for_test=True)
         except OutboxError as error:  # It may be the database of an earlier test.
             log.warning("%s", error)
             used.pop(database.name, None)
     return has_sent
+
+
+def unsent_in_test() -> dict[str, str]:
+    """Relay, and describe each row that stays behind in the databases that the test has used, by its id."""
+    relay_for_test()
+    unsent: dict[str, str] = {}
+    for database in filterfalse(is_busy, list(used.values())):
+        query = f"SELECT CAST(id AS text), destination, error FROM {_table(database)} ORDER BY position"
+        with contextlib.suppress(OutboxError):  # The test has removed its database.
+            unsent |= {one: f"{to}: {error or 'it still waits'}" for one, to, error in _session(database).rows(query)}
+    return unsent

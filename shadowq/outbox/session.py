@@ -64,6 +64,27 @@ def words(*, sqlite: bool) -> dict[str, str]:
     }
 
 
+class _Deadline:
+    """Cuts a connection at the time ``at_s``. TCP's timeouts do not help if a proxy acknowledges."""
+
+    at_s = math.inf
+
+    @contextlib.contextmanager
+    def watching(self, descriptor: int) -> Iterator[None]:
+        def watch() -> None:
+            with own, contextlib.suppress(OSError):
+                while not ended.wait(WATCH_S):
+                    if time.monotonic() > self.at_s:
+                        own.shutdown(socket.SHUT_RDWR)
+
+        ended, own = threading.Event(), socket.fromfd(descriptor, socket.AF_INET, socket.SOCK_STREAM)
+        threading.Thread(target=watch, name="shadowq-deadline", daemon=True).start()
+        try:
+            yield
+        finally:
+            ended.set()
+
+
 class Session:
     """One connection, which is opened when needed and again after an error. Threads may share it.
 
@@ -77,7 +98,7 @@ class Session:
         self._opened = contextlib.ExitStack()
         self._connection: Any = None
         self._is_closed = False
-        self._deadline_s = math.inf
+        self._deadline = _Deadline()
         self._words = words(sqlite=database.sqlite)
         self._is_own_postgresql = not (database.sqlite or database.is_busy)
         if database.sqlite and not database.is_busy:
@@ -120,12 +141,12 @@ class Session:
                     raise ConnectionError("the connection was closed")
                 if self._connection is None:
                     self._connect()
-                self._deadline_s = time.monotonic() + self.patience_s + WATCH_S
+                self._deadline.at_s = time.monotonic() + self.patience_s + WATCH_S
                 yield self._connection
             except Exception as error:  # Each driver has errors of its own.
                 raise self._failure(error) from error
             finally:
-                self._deadline_s = math.inf
+                self._deadline.at_s = math.inf
 
     def _failure(self, error: Exception) -> OutboxError:
         """psycopg 2 calls PostgreSQL's code ``pgcode``."""
@@ -140,23 +161,14 @@ class Session:
             kind = EncodingError
         else:
             self.disconnect()
-        if time.monotonic() > self._deadline_s:
+        if time.monotonic() > self._deadline.at_s:
             cause = f"it has not answered for {self.patience_s:.0f} s"
         return kind(f"outbox {self.database.name}: {cause}" + f". {CREATE_TABLES}" * bool(_is_missing(cause)))
 
     def _connect(self) -> None:
         self._connection = self._opened.enter_context(self.database.connect())
         if self._is_own_postgresql:
-            ended, own = threading.Event(), socket.fromfd(self._connection.fileno(), socket.AF_INET, socket.SOCK_STREAM)
-            self._opened.callback(ended.set)
-            threading.Thread(target=self._watch, args=(own, ended), name="shadowq-deadline", daemon=True).start()
-
-    def _watch(self, own: socket.socket, ended: threading.Event) -> None:
-        """Cut the connection at a statement's deadline. TCP's timeouts do not help if a proxy acknowledges."""
-        with own, contextlib.suppress(OSError):
-            while not ended.wait(WATCH_S):
-                if time.monotonic() > self._deadline_s:
-                    own.shutdown(socket.SHUT_RDWR)
+            self._opened.enter_context(self._deadline.watching(self._connection.fileno()))
 
     def server_pid(self) -> int:
         """Return the process id that the server has named when it was connected. A pooler makes one up."""

@@ -6,8 +6,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Unpack
 
-from shadowq.outbox import rows, transactions
-from shadowq.worker import in_outbox
+from shadowq.outbox import transactions
+from shadowq.worker import in_outbox, task_rows
 from shadowq.worker.background_loop import call_and_block
 from shadowq.worker.client import PATIENCE_S, Client, Counts, NewTask, Options, Status, Target, Wait
 from shadowq.worker.current import TARGET
@@ -51,17 +51,16 @@ class BlockingClient:
     def submit_many(self, queue: str, tasks: Iterable[NewTask]) -> list[str]:
         """In a transaction, the tasks become rows of its outbox (docs/outbox.md)."""
         listed = list(tasks)
-        if (transaction := transactions.current()) is not None:
-            rows.insert(transaction, made := in_outbox.rows_of(queue, listed))
-            return [row.id for row in made]
+        if ids := task_rows.insert(transactions.current(), queue, messages := [task.message for task in listed]):
+            return ids
         for parent, group in in_outbox.parents_of(listed):
             in_outbox.wait_until_sent(self.target, queue, parent, group, self.target.patience_s)
-        messages = [task.message for task in listed]
         return call_and_block(self.target, partial(Client._submit, queue=queue, tasks=messages, ids={}))
 
     def cancel(self, queue: str, task: str, *, group: str = "", running: bool = False) -> None:
+        transactions.refuse_cancel(transactions.current())
         in_outbox.wait_until_sent(self.target, queue, task, group, self.target.patience_s)
-        call_and_block(self.target, partial(Client.cancel, queue=queue, task=task, group=group, running=running))
+        call_and_block(self.target, partial(Client._cancel, queue=queue, task=task, group=group, running=running))
 
     def status(self, queue: str, task: str, *, group: str = "") -> Status:
         call = partial(Client.status, queue=queue, task=task, group=group)

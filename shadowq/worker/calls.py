@@ -7,12 +7,13 @@ from functools import partial
 from typing import cast
 
 from shadowq.client.tracing import current_trace
-from shadowq.outbox import rows, transactions
+from shadowq.outbox import transactions
+from shadowq.worker import task_rows
 from shadowq.worker.background_loop import call_and_await, call_and_block
 from shadowq.worker.bundles import bundled
 from shadowq.worker.channels import ClientError
 from shadowq.worker.client import LATER_ARE_STORED, NewTask, Target
-from shadowq.worker.in_outbox import await_until_sent, parents_of, rows_of, wait_until_sent
+from shadowq.worker.in_outbox import await_until_sent, parents_of, wait_until_sent
 from shadowq.worker.jobs import Job
 from shadowq.worker.queue_declarations import Declaration
 
@@ -38,9 +39,9 @@ def submit_many[R](calls: Iterable[Call[R]]) -> list[Job[R]]:
     if not (listed := list(calls)):
         return []
     tasks, declared, target, chosen = _shared(listed)
-    if (transaction := transactions.current(chosen)) is not None:
-        rows.insert(transaction, made := rows_of(declared.queue, tasks, declared.create_with))
-        return _jobs(listed, [row.id for row in made])
+    messages = [task.message for task in tasks]
+    if ids := task_rows.insert(transactions.current(chosen), declared.queue, messages, declared.create_with):
+        return _jobs(listed, ids)
     for parent, group in parents_of(tasks):
         wait_until_sent(target, declared.queue, parent, group, target.patience_s)
     return _jobs(listed, call_and_block(target, partial(declared.submit, tasks)))
@@ -50,10 +51,9 @@ async def asubmit_many[R](calls: Iterable[Call[R]]) -> list[Job[R]]:
     if not (listed := list(calls)):
         return []
     tasks, declared, target, chosen = _shared(listed)
-    if (transaction := await transactions.acurrent(chosen)) is not None:
-        for row in (made := rows_of(declared.queue, tasks, declared.create_with)):
-            await rows.ainsert(transaction, row)
-        return _jobs(listed, [row.id for row in made])
+    transaction, messages = await transactions.acurrent(chosen), [task.message for task in tasks]
+    if ids := await task_rows.ainsert(transaction, declared.queue, messages, declared.create_with):
+        return _jobs(listed, ids)
     for parent, group in parents_of(tasks):
         await await_until_sent(target, declared.queue, parent, group, target.patience_s)
     if len(tasks) > 1:

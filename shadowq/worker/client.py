@@ -29,6 +29,7 @@ from shadowq.v1 import MESSAGE_BYTES_MAX, NO_RESULT, SUBMIT_MAX, WATCHED_MAX
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.v1.order import lanes_of, order_problem
 from shadowq.v1.unique_keys import stored_key
+from shadowq.worker import task_rows
 from shadowq.worker.bundles import bundled
 from shadowq.worker.channels import Channels, ClientError, Manager, client_error, is_throttled, pause_before_retry
 from shadowq.worker.task import UNSTORABLE, ResultUnavailable, text_of
@@ -248,12 +249,13 @@ class Client:
 
         After an error, its ``ids`` has those that were stored. In a transaction of the outbox, it raises TypeError.
         """
-        if await transactions.acurrent() is not None:
+        if (transaction := await transactions.acurrent()) is not None and not transaction.is_over:
             raise TypeError(
                 "Client cannot join a transaction: use outbox.asend, a function's asubmit or BlockingClient, "
                 "or send at once with outbox.bypass()"
             )
-        return await self._submit(queue, [task.message for task in tasks], {})
+        messages = [task.message for task in tasks]
+        return await task_rows.ainsert(None, queue, messages) or await self._submit(queue, messages, {})
 
     async def _submit(self, queue: str, tasks: list[pb.NewTask], ids: dict[int, str]) -> list[str]:
         """Stores the tasks whose places ``ids`` lacks, and adds them. After an error, it begins no further part."""
@@ -315,6 +317,10 @@ class Client:
 
     async def cancel(self, queue: str, task: str, *, group: str = "", running: bool = False) -> None:
         """``task``: an id, or a name in the group. ``running``: also if a worker has it, which then interrupts it."""
+        transactions.refuse_cancel(await transactions.acurrent())
+        await self._cancel(queue, task, group, running)
+
+    async def _cancel(self, queue: str, task: str, group: str, running: bool) -> None:
         await self._call("Cancel", pb.CancelRequest(queue=queue, task=task, group=group, running=running))
 
     async def status(self, queue: str, task: str, *, group: str = "") -> Status:

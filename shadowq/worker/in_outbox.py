@@ -1,20 +1,15 @@
-"""Tasks on their way through a database's outbox (shadowq/outbox/): their rows, their status, and waiting for them."""
+"""Tasks on their way through a database's outbox (shadowq/outbox/): their status, and waiting for them."""
 
 import asyncio
 import contextlib
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from shadowq.outbox import rows, transactions
+from shadowq.outbox import OutboxError, UncommittedError, rows
 from shadowq.outbox.binding import Sender
-from shadowq.outbox.messages import new_row
-from shadowq.protocol.errors import InvalidMessageError
-from shadowq.protocol.relaying import Row
-from shadowq.v1.attributes import attributes_of
-from shadowq.v1.order import order_problem
 from shadowq.worker.background_loop import call_and_block
 from shadowq.worker.channels import ClientError
 from shadowq.worker.client import ATTEMPT_S, Client, NewTask, Status, Target
@@ -34,37 +29,25 @@ def parents_of(tasks: list[NewTask]) -> set[tuple[str, str]]:
     return {(parent, task.message.group) for task in tasks for parent in task.message.after}
 
 
-def rows_of(queue: str, tasks: list[NewTask], create_with: str = "") -> list[Row]:
-    """Raises the ClientError that the cluster would answer with."""
-    if problem := order_problem([task.message for task in tasks]):
-        raise ClientError("INVALID_ARGUMENT", ": ".join(problem))
-    return [_row_of(queue, task, create_with) for task in tasks]
-
-
-def _row_of(queue: str, task: NewTask, create_with: str) -> Row:
-    message, fifo = task.message, queue.endswith(".fifo")
-    try:
-        attributes = {name: value for name, _, value in attributes_of(message, fifo=fifo)}
-        key = message.unique_key if fifo else ""
-        return new_row(
-            queue, message.body, attributes, group_id=message.group, deduplication_id=key, create_with=create_with
-        )
-    except (InvalidMessageError, ValueError) as error:
-        raise ClientError("INVALID_ARGUMENT", str(error)) from None
-
-
 def status_of_row(target: Target, queue: str, task: str, group: str) -> Status | None:
-    """Return the task's status, or None if the caller has to ask the queue for it. Raises UncommittedError.
+    """Return the task's status, or None if the caller has to ask the queue for it. Raises OutboxError.
 
     A look at the database takes a new connection, so the queue is asked first about the tasks of other processes.
+    If the database cannot be asked, only a task that has not reached its queue makes this fail.
     """
     if not rows.may_wait(task):
         return None
     if task not in rows.recent and (status := _known_status(target, queue, task, group)):
         return status
     is_lent = task in rows.recent and rows.recent[task][0].is_busy  # No worker's relay can see this row.
-    with rows.testing(sender(target)) if is_lent and not rows.test_senders else contextlib.nullcontext():
-        waiting = rows.find(task)
+    try:
+        with rows.testing(sender(target)) if is_lent and not rows.test_senders else contextlib.nullcontext():
+            waiting = rows.find(task)
+    except OutboxError as error:
+        if isinstance(error, UncommittedError) or not (status := _known_status(target, queue, task, group)):
+            raise
+        rows.recent.pop(task, None)
+        return status
     if waiting is not None:
         return Status(task, task, "waiting", ": ".join(filter(None, [IN_OUTBOX, waiting.error])), 0, "", "")
     if task in rows.recent and rows.recent[task][0].sqlite and not _known_status(target, queue, task, group):
@@ -84,25 +67,34 @@ def _known_status(target: Target, queue: str, task: str, group: str) -> Status |
 
 
 def wait_until_sent(target: Target, queue: str, task: str, group: str, timeout_s: float | None) -> None:
-    """Raises TimeoutError and UncommittedError."""
+    """Raises TimeoutError and OutboxError."""
+    began_s = time.monotonic()
     for pause_s in _pauses(task, timeout_s):
-        if not _is_row(status_of_row(target, queue, task, group)):
+        if not _still_waits(target, queue, task, group, began_s):
             return
         time.sleep(pause_s)
 
 
 async def await_until_sent(target: Target, queue: str, task: str, group: str, timeout_s: float | None) -> None:
+    look = partial(_still_waits, target, queue, task, group, time.monotonic())
     for pause_s in _pauses(task, timeout_s):
-        if not _is_row(await astatus_of_row(target, queue, task, group)):
+        if not (rows.may_wait(task) and await rows.in_thread(look)):
             return
         await asyncio.sleep(pause_s)
 
 
 async def astatus_of_row(target: Target, queue: str, task: str, group: str) -> Status | None:
-    return await _in_thread(partial(status_of_row, target, queue, task, group)) if rows.may_wait(task) else None
+    return await rows.in_thread(partial(status_of_row, target, queue, task, group)) if rows.may_wait(task) else None
 
 
-def _is_row(status: Status | None) -> bool:
+def _still_waits(target: Target, queue: str, task: str, group: str, began_s: float) -> bool:
+    """If the database cannot be asked, the task has the client's patience to show up in its queue."""
+    try:
+        status = status_of_row(target, queue, task, group)
+    except OutboxError as error:
+        if isinstance(error, UncommittedError) or time.monotonic() - began_s >= target.patience_s:
+            raise
+        return True
     return status is not None and status.reason.startswith(IN_OUTBOX)
 
 
@@ -116,10 +108,4 @@ def _pauses(task: str, timeout_s: float | None) -> Iterator[float]:
 
 
 async def relay_for_drain() -> bool:
-    return bool(rows.used) and await _in_thread(rows.relay_for_test)
-
-
-async def _in_thread[T](call: Callable[[], T]) -> T:
-    """A connection of sqlite3 that a test lends is bound to this thread. Those of Django are not."""
-    is_bound = any(one.is_busy for one in rows.used.copy().values()) and not transactions.django_app()
-    return call() if is_bound else await asyncio.to_thread(call)
+    return bool(rows.used) and await rows.in_thread(rows.relay_for_test)

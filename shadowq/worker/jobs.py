@@ -7,6 +7,7 @@ from functools import partial
 from itertools import batched, groupby
 from typing import Any, NoReturn, cast
 
+from shadowq.outbox import transactions
 from shadowq.protocol.errors import ShadowQError
 from shadowq.worker.background_loop import call_and_await
 from shadowq.worker.blocking import BlockingClient
@@ -69,12 +70,16 @@ class Job[R_co]:
         return of_row or await call_and_await(self._client.target, call)
 
     def cancel(self) -> None:
-        """Cancels the task, even if it is running. Tasks that depend on it become dead letters."""
+        """Cancels the task, even if it is running. Tasks that depend on it become dead letters.
+
+        In a transaction of the outbox, it raises OutboxError.
+        """
         self._client.cancel(self.queue, self.id, group=self.group, running=True)
 
     async def acancel(self) -> None:
+        transactions.refuse_cancel(await transactions.acurrent())
         await await_until_sent(self._client.target, self.queue, self.id, self.group, self._client.target.patience_s)
-        call = partial(Client.cancel, queue=self.queue, task=self.id, group=self.group, running=True)
+        call = partial(Client._cancel, queue=self.queue, task=self.id, group=self.group, running=True)
         await call_and_await(self._client.target, call)
 
     def _result_in(self, status: Status) -> R_co:

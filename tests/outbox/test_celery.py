@@ -28,6 +28,17 @@ def test_a_prefork_worker_relays_and_runs_a_canvas(shop, server):
     assert "QueueUrls" not in server.aws("sqs").list_queues(QueueNamePrefix="unserved")
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["sqlite"])
+def test_the_first_retry_of_a_spawned_process_survives_its_rollback(shop):
+    shop.play("install()")
+    # billiard cannot spawn with settings in a namespace package.
+    (shop.folder / "flat.py").write_text("from tests.outbox.shop.settings import *")
+    shop.variables |= {"START_METHOD": "spawn", "DJANGO_SETTINGS_MODULE": "flat", "PYTHONPATH": str(shop.folder)}
+    shop.work("celery", "celery", "--app=tests.outbox.shop.tasks:celery", "worker", "-c1", "--without-mingle")
+    shop.play("retry_in_a_transaction()")
+
+
 @pytest.mark.parametrize("kind", ["sqlite"])
 def test_only_a_task_in_a_transaction_postpones_its_declarations(shop, server):
     shop.play("migrate(); declare_late()")

@@ -23,14 +23,14 @@ def _may_create_databases(request, kind):
 @projects.ON_EACH_DATABASE
 @pytest.mark.usefixtures("_may_create_databases")
 def test_the_projects_tests_pass_with_djangos_runner(shop):
-    assert "Ran 18 tests" in shop.run("-m", "django", "test", "tests.outbox.shop.tests", "--noinput")
+    assert "Ran 27 tests" in shop.run("-m", "django", "test", "tests.outbox.shop.tests", "--noinput")
 
 
 @projects.SLOWLY_ON_EACH_DATABASE
 @pytest.mark.usefixtures("_may_create_databases")
 def test_the_projects_tests_pass_with_the_fixture(shop):
     options = "-q", "--noconftest", "-pno:cacheprovider", "-oshadowq_redirect=true"
-    assert "2 passed" in shop.run("-m", "pytest", *options, "tests/outbox/shop/with_fixture.py")
+    assert "2 passed, 2 xfailed" in shop.run("-m", "pytest", *options, "tests/outbox/shop/with_fixture.py")
 
 
 @projects.SLOWLY_ON_EACH_DATABASE
@@ -49,3 +49,28 @@ def test_the_worker_of_functions_relays_each_database(shop):
     shop.play("submit()")
     assert shop.wait_for_runs("second") == ["functions"]
     shop.stop("functions")
+
+
+@projects.ON_EACH_DATABASE
+def test_a_migration_may_enqueue_a_task(shop):
+    shop.play("migrate_with_a_task()")
+
+
+@pytest.mark.parametrize("kind", ["postgresql"])
+def test_a_tenants_row_goes_into_the_shared_table(shop):
+    shop.play("enqueue_in_a_tenant()")
+
+
+@pytest.mark.parametrize("kind", ["postgresql"])
+def test_a_forked_child_refuses_its_parents_transaction(shop):
+    shop.play("fork_in_a_transaction()")
+
+
+@pytest.mark.parametrize("kind", ["sqlite"])
+def test_the_checks_fail_only_setups_whose_calls_cannot_join(shop):
+    shop.play("check_setups()")
+
+
+@pytest.mark.parametrize("kind", ["sqlite"])
+def test_the_outbox_feeds_the_cluster_of_the_default_or_first_backend(shop):
+    shop.play("tell_clusters_apart()")

@@ -21,7 +21,15 @@ from django.views.decorators.debug import sensitive_variables
 
 from shadowq.client.tracing import current_trace
 from shadowq.contrib.django.apps import hide_secret
-from shadowq.contrib.django.framework import BaseTaskBackend, InvalidTask, base, exceptions, normalize_json, signals
+from shadowq.contrib.django.framework import (
+    BaseTaskBackend,
+    InvalidTask,
+    base,
+    exceptions,
+    normalize_json,
+    signals,
+    task_backends,
+)
 from shadowq.contrib.django.records import TOO_LARGE, Call, Outcome, decode
 from shadowq.contrib.lease_renewal import LEASE_S, checked_lease_s
 from shadowq.contrib.queues import Failure, Queues
@@ -33,7 +41,7 @@ from shadowq.contrib.sqs_client import (
     UnavailableError,
     managers_at,
 )
-from shadowq.outbox import rows, transactions
+from shadowq.outbox import OutboxError, rows, transactions
 
 LEVEL_STARTS: Final = (-100, -49, 0, 1, 50)
 """The lowest of Django's priorities for each of ShadowQ's five."""
@@ -182,10 +190,14 @@ class ShadowQBackend(BaseTaskBackend):
         row_id = rows.id_for(parts[2])
         status = {} if row_id in rows.recent else self._status(*parts.groups())
         if not status and rows.may_wait(row_id):
-            if body := _body_in_outbox(row_id):
-                call = decode(body, Call)
-                return self.result_of(self.task_of(call), call)
-            status = self._status(*parts.groups())
+            try:
+                if body := _body_in_outbox(row_id):
+                    call = decode(body, Call)
+                    return self.result_of(self.task_of(call), call)
+                status = self._status(*parts.groups())
+            except OutboxError:
+                if not (status := self._status(*parts.groups())):
+                    raise
             rows.recent.pop(row_id, None)
         if not status:
             raise exceptions.TaskResultDoesNotExist(result_id)
@@ -251,12 +263,20 @@ class ShadowQBackend(BaseTaskBackend):
         return result
 
 
+def is_second_cluster(address: Address) -> bool:
+    """Return whether a backend has this cluster, but the outbox feeds another: that of the default or first backend."""
+    ours = [one for one in task_backends.all() if isinstance(one, ShadowQBackend)]
+    ours.sort(key=lambda one: one.alias != "default")
+    are_there = [not {*one.cluster.managers.address.hosts}.isdisjoint(address.hosts) for one in ours]
+    return any(are_there) and not are_there[0]
+
+
 def _body_in_outbox(row_id: str) -> str | None:
     """Within its own transaction, a task that was just enqueued is ready, too."""
-    query, app = "SELECT max(body) FROM shadowq_outbox WHERE id = :id", transactions.django_app()
+    app = transactions.django_app()
     for connection in filter(app.has_outbox, app.in_transaction()) if app and row_id in rows.recent else ():
-        if body := app.transaction_of(connection).execute(query, {"id": row_id}):
-            return str(body)
+        if body := rows.body_in(app.transaction_of(connection), row_id):
+            return body
     with contextlib.suppress(rows.UncommittedError):
         return (waiting := rows.find(row_id)) and waiting.body
     return None

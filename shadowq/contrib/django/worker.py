@@ -25,7 +25,7 @@ from msgspec.structs import replace
 
 from shadowq.client.poison_tasks import is_suspect
 from shadowq.client.tracing import consumer_span
-from shadowq.contrib.django.backend import ReturnValueLost, ShadowQBackend, TaskAbandoned
+from shadowq.contrib.django.backend import ReturnValueLost, ShadowQBackend, TaskAbandoned, is_second_cluster
 from shadowq.contrib.django.framework import base, normalize_json, signals
 from shadowq.contrib.django.records import Call, Outcome, decode
 from shadowq.contrib.lease_renewal import LeaseRenewer
@@ -65,8 +65,9 @@ class Worker:
         for queue in self._queues:
             create, prepare = partial(self._cluster.create, queue), partial(self._cluster.prepare, queue)
             self._inbox.subscribe(Subscription(queue, self._room, create, self._start, prepare=prepare))
+        databases = [] if is_second_cluster(self._cluster.managers.address) else rows.configured()
         try:
-            with relaying(rows.configured(), sender(self._cluster.managers)):
+            with relaying(databases, sender(self._cluster.managers)):
                 while not self.stopping:
                     self._inbox.deliver_one(STOP_CHECK_S)
         finally:

@@ -17,12 +17,14 @@ import re
 import threading
 import time
 from collections.abc import Callable
+from importlib import import_module
 from typing import Any, Final, NamedTuple
 
 from billiard.pool import ApplyResult  # type: ignore[import-untyped]
 from celery import signals
 from celery.app.task import Task
 from celery.backends.rpc import RPCBackend
+from celery.concurrency import prefork
 from celery.exceptions import Ignore, NotRegistered, Reject, Retry, TaskRevokedError, WorkerLostError
 from celery.worker import state, strategy
 from celery.worker.consumer import Consumer
@@ -265,12 +267,20 @@ def _discard_unless_sent(job: Any, discard: Callable[[Any], None] = ApplyResult.
 def _start_relays(sender: Any, **_: object) -> None:
     """``sender`` is the worker's consumer, whose connection comes and goes. Its managers stay."""
     if (session := getattr(sender.connection.transport, "session", None)) and isinstance(session, Session):
+        if transactions.django_app() and _is_second_cluster(session):
+            return
         try:
             databases = rows.configured(session.options.outbox)
         except ConfigError as error:  # Celery would log it, and go on without a relay.
             log.critical("%s", error)
             raise SystemExit(1) from None
         _relays.enter_context(relaying(databases, relay_sender.sender(session.queues.managers)))
+
+
+def _is_second_cluster(session: Session) -> bool:
+    with contextlib.suppress(ImportError):  # This release of Django has no tasks.
+        return bool(import_module("shadowq.contrib.django.backend").is_second_cluster(session.queues.managers.address))
+    return False
 
 
 def _stop_relays(**_: object) -> None:
@@ -286,6 +296,13 @@ def _bypassing_outbox(method: Callable[..., Any]) -> Callable[..., Any]:
             return method(*arguments, **options)
 
     return bypassing
+
+
+def _initialize_process(*arguments: Any, initialize: Callable[..., None] = prefork.process_initializer) -> None:
+    """A spawned process of the pool has none of its parent's changes, and must have them before its first task."""
+    initialize(*arguments)
+    import_module("celery.apps.worker")  # By this module, channel.py knows a worker.
+    install()
 
 
 @functools.cache
@@ -306,7 +323,7 @@ def install() -> None:
     strategy.create_request_cls, Consumer.create_task_handler = create_class, create_handler
     for name in ("on_decode_error", "on_invalid_task", "on_unknown_message", "on_unknown_task"):
         setattr(Consumer, name, _failing(getattr(Consumer, name)))
-    ApplyResult.discard = _discard_unless_sent
+    ApplyResult.discard, prefork.process_initializer = _discard_unless_sent, _initialize_process
     if "CELERY_WORKER_REVOKE_EXPIRES" not in os.environ:  # A task may wait for longer than Celery's three hours.
         state.revoked.expires = 0
     signals.task_prerun.connect(_save_beginning)

@@ -1,13 +1,23 @@
 """What web processes and administrators do. A test calls one of these in a process of its own."""
 
+import io
+import os
+import warnings
+from unittest import mock
+
 import pytest
-from celery import chord, group
-from django.core import mail
+from celery import Celery, chord, group
+from django.core import checks, mail
 from django.core.management import call_command
-from django.db import connection, transaction
+from django.db import connection, connections, migrations, transaction
+from django.db.migrations.loader import MigrationLoader
+from django.tasks.backends.base import BaseTaskBackend
+from django.test import override_settings
 
 from shadowq import TaskFailed, outbox
-from tests.outbox.shop.tasks import celery, charge, echo, manual, receipt, recruit, stubborn
+from shadowq.contrib.django.backend import is_second_cluster
+from shadowq.contrib.sqs_client import Address
+from tests.outbox.shop.tasks import celery, charge, echo, hesitant, manual, receipt, recruit, stubborn
 from tests.waiting import wait_for
 
 WAIT_S = 90
@@ -101,3 +111,92 @@ def declare_late():
         topology.delete("feeds")
         with transaction.atomic(), pytest.raises(Exception, match="no queue is bound"):
             echo.apply_async([3], exchange="news", routing_key="feed.rss")
+
+
+def count(table="shadowq_outbox"):
+    with connection.cursor() as cursor:
+        cursor.execute(f"SELECT count(*) FROM {table}")
+        return cursor.fetchone()[0]
+
+
+def migrate_with_a_task():
+    """The first migration of all enqueues a task, also in the database without an outbox."""
+    for options, statement in (({}, "CREATE TABLE IF NOT EXISTS"), ({"backwards": True}, "DROP TABLE")):
+        call_command("sqlmigrate", "shadowq_outbox", "0001", stdout=(shown := io.StringIO()), **options)
+        assert f"{statement} shadowq_outbox_streams" in shown.getvalue()
+    first = type(MigrationLoader(None).disk_migrations["contenttypes", "0001_initial"])
+    enqueuing = migrations.RunPython(lambda *_: receipt.enqueue("migrated"))
+    enqueuing.database_forwards = enqueuing.code  # No router is asked.
+    first.operations = [enqueuing, *first.operations]
+    migrate()
+    migrate("--database=replica")
+    assert (count(), receipt.get_backend().cluster.count("default")) == (1, 1)
+    connection.cursor().execute(
+        "PRAGMA query_only = on" if connection.vendor == "sqlite" else "SET default_transaction_read_only = on"
+    )
+    migrate("shadowq_outbox")
+
+
+def enqueue_in_a_tenant():
+    migrate()
+    connection.cursor().execute("""CREATE SCHEMA acme; SET search_path = acme;
+        CREATE TABLE shadowq_outbox (LIKE public.shadowq_outbox INCLUDING ALL)""")
+    connections["default"].tenant = "acme"
+    with transaction.atomic():
+        result = receipt.enqueue("a")
+        result.refresh()
+    result.refresh()
+    assert (count("public.shadowq_outbox"), count("acme.shadowq_outbox")) == (1, 0)
+
+
+def fork_in_a_transaction():
+    migrate()
+    with transaction.atomic(), warnings.catch_warnings(action="ignore"):
+        if not (child := os.fork()):
+            try:
+                receipt.enqueue("child")
+            except outbox.OutboxError as error:
+                os._exit(int("forked" not in str(error)))
+            os._exit(1)
+        assert os.waitpid(child, 0)[1] == 0
+        receipt.enqueue("parent")
+    assert count() == 1
+
+
+class OtherBackend(BaseTaskBackend):
+    def enqueue(self, task, args, kwargs):
+        raise NotImplementedError
+
+
+def check_setups():
+    def failures():
+        return [(one.id, one.msg + one.hint) for one in checks.run_checks() if one.is_serious()]
+
+    assert failures() == []
+    other = Celery("other", broker="sqs://key:secret@127.0.0.1:1", set_as_current=False)
+    ((code, text),) = failures()
+    assert (code, "shadowq://" in text, "secret" in text) == ("shadowq_outbox.E002", True, False)
+    other.conf.task_always_eager = True
+    other = Celery("other", broker="memory://", set_as_current=False)
+    for path, codes in (("django.tasks.backends.immediate.ImmediateBackend", []), (f"{__name__}.OtherBackend", ["3"])):
+        with override_settings(TASKS={"default": {"BACKEND": path}}):
+            assert [code[-1] for code, _ in failures()] == codes
+    with mock.patch.dict(connections["replica"].settings_dict, ATOMIC_REQUESTS=True):
+        assert [code for code, _ in failures()] == ["shadowq_outbox.E001"]
+    with override_settings(DATABASE_ROUTERS=[mock.Mock(**{"allow_migrate.return_value": False})]):
+        assert [code for code, _ in failures()] == ["shadowq_outbox.E001"]
+
+
+def tell_clusters_apart():
+    def second_clusters(**ports):
+        urls = {alias: f"shadowq://127.0.0.1:{port}" for alias, port in ports.items()}
+        path = "shadowq.contrib.django.backend.ShadowQBackend"
+        with override_settings(TASKS={one: {"BACKEND": path, "OPTIONS": {"URL": url}} for one, url in urls.items()}):
+            return [port for port in (1, 2, 3) if is_second_cluster(Address.parse(f"shadowq://127.0.0.1:{port}"))]
+
+    assert second_clusters(eu=2, default=1, slow=1) == [2]
+    assert second_clusters(eu=2, us=1) == [1]
+
+
+def retry_in_a_transaction():
+    assert hesitant.delay().get(WAIT_S, interval=0.05) == 1

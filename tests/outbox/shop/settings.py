@@ -1,6 +1,8 @@
 import json
 import os
 
+from django.db import connections
+
 SECRET_KEY = "none"
 INSTALLED_APPS = [
     "django.contrib.contenttypes",
@@ -18,4 +20,5 @@ TASKS = {
 
 class Router:
     def allow_migrate(self, db, app_label, **_):
-        return db != "replica"
+        """As with django-tenants, shared apps are not migrated within a tenant."""
+        return db != "replica" and not hasattr(connections[db], "tenant")

@@ -20,6 +20,7 @@ if not apps.apps_ready:
 app = shadowq.Worker()
 jobs = app.queue("jobs")
 celery = Celery(broker=os.environ["BROKER"], backend=os.environ["BROKER"])
+celery.conf.update(worker_pool_start_method=os.environ.get("START_METHOD", "fork"), worker_proc_alive_timeout=120)
 celery.conf.task_queues = [
     Queue("celery"),
     Queue("mail", Exchange("post"), "letters"),
@@ -54,6 +55,14 @@ def stubborn(self, text):
         if not self.request.retries:
             raise self.retry(countdown=0)
         raise self.replace(echo.s(text))
+
+
+@celery.task(bind=True)
+def hesitant(self):
+    with transaction.atomic():
+        if not self.request.retries:
+            raise self.retry(countdown=0)
+    return self.request.retries
 
 
 @celery.task

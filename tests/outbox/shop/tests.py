@@ -9,7 +9,7 @@ from unittest import mock
 import pytest
 from asgiref.sync import async_to_sync, sync_to_async
 from celery import Celery, chord, group
-from django.core.exceptions import ImproperlyConfigured
+from django.core.exceptions import ImproperlyConfigured, SynchronousOnlyOperation
 from django.db import connection, connections, transaction
 from django.tasks.exceptions import TaskResultDoesNotExist
 from django.test import TestCase, TransactionTestCase, override_settings
@@ -17,8 +17,10 @@ from django.utils import timezone
 
 import shadowq
 from shadowq import outbox
+from shadowq.outbox import rows, transactions
+from shadowq.outbox.messages import new_row
 from shadowq_dev.testing import ShadowQ
-from tests.outbox.shop.tasks import app, celery, charge, receipt
+from tests.outbox.shop.tasks import app, celery, charge, echo, receipt
 
 
 def setUpModule():
@@ -118,6 +120,44 @@ class Draining:
         assert waiting() == []
         assert (len(dev.messages("jobs")), len(dev.messages("default"))) == (3, 1)
 
+    def test_a_call_that_cannot_reach_the_transaction_around_its_loop_raises(self):
+        async def call(submit):
+            submit("a")
+
+        with transaction.atomic():
+            for submit in (charge.submit, receipt.enqueue, echo.delay):
+                with pytest.raises(SynchronousOnlyOperation, match="asubmit"):
+                    async_to_sync(call)(submit)
+            with pytest.raises(SynchronousOnlyOperation, match="async_to_sync"):
+                asyncio.run(charge.asubmit("b"))
+        async_to_sync(call)(charge.submit)
+        assert (waiting(), len(dev.messages("jobs"))) == ([], 1)
+
+    def test_celerys_calls_on_commit_join(self):
+        submit_and_roll_back(lambda: echo.delay_on_commit("never"))
+        with transaction.atomic(), transaction.atomic("orders"), outbox.bypass():
+            assert echo.delay_on_commit("a") is None
+            echo.apply_async_on_commit(["b"], queue="mail")
+            assert waiting() == ["celery", "mail"]
+        assert waiting() == ["celery", "mail"]
+
+    def test_a_cancel_is_refused_in_a_transaction(self):
+        job = charge.submit("a")
+        with transaction.atomic():
+            for cancel in (job.cancel, async_to_sync(job.acancel)):
+                with pytest.raises(outbox.OutboxError, match="on_commit"):
+                    cancel()
+        assert job.status().state == "waiting"
+
+    def test_a_direct_submit_stays_behind_its_group_in_any_database(self):
+        client = shadowq.BlockingClient()
+        client.create_queue("steps.fifo", FifoQueue=True, ContentBasedDeduplication=True)
+        with transaction.atomic("orders"):
+            client.submit("steps.fifo", "paid", group="g")
+        client.submit("steps.fifo", "shipped", group="g")
+        assert (waiting(), waiting("orders")) == ([], ["steps.fifo"] * 2)
+        assert [one["Body"] for one in dev.messages("steps.fifo")] == ["paid", "shipped"]
+
     def test_requests(self):
         with mock.patch.dict(connection.settings_dict, ATOMIC_REQUESTS=True):
             self.client.get("/works")
@@ -171,11 +211,29 @@ class InTestCase(Draining, TestCase):
 
 
 class InTransactionTestCase(Draining, TransactionTestCase):
-    def test_a_commit_callback_is_outside_the_transaction(self):
+    def test_the_calls_of_a_commit_callback_take_the_table(self):
+        def after_commit():
+            charge.submit("a")
+            echo.delay("b")
+            receipt.enqueue("c")
+            cancelled.cancel()
+            with outbox.bypass():
+                charge.submit("d")
+
+        cancelled = charge.submit("e")
         with transaction.atomic():
-            transaction.on_commit(lambda: charge.submit("a"))
+            transaction.on_commit(after_commit)
+            assert waiting() == []
+        charge.submit("f")
+        assert waiting() == ["jobs", "celery", "default"]
+        assert len(dev.messages("jobs")) == 3
+
+    def test_a_task_that_outlives_its_atomic_block_commits_no_row(self):
+        with transaction.atomic():
+            joined = transactions.current()
+        with pytest.raises(outbox.OutboxError, match="outlived"):
+            rows.insert(joined, [new_row("audit", "late", {})])
         assert waiting() == []
-        assert len(dev.messages("jobs")) == 1
 
     def test_without_autocommit(self):
         transaction.set_autocommit(False)

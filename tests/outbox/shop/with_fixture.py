@@ -38,6 +38,10 @@ class Relaying:
         assert asyncio.run(app.drain()) == []
         assert job.result() == "a"
 
+    @pytest.mark.xfail(raises=pytest.fail.Exception, strict=True)
+    def test_a_publish_to_a_misspelt_topic_fails(self):
+        outbox.publish("odrers", "a")
+
 
 class InTestCase(Relaying, TestCase):
     pass

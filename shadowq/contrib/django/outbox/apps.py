@@ -1,12 +1,8 @@
-"""Turns the outbox on, and keeps its tables fit for tests."""
-
-import sys
-from importlib import import_module
-from typing import Any
+"""Turns the outbox on."""
 
 from django.apps import AppConfig
-from django.db import connections
-from django.db.models.signals import post_migrate
+from django.core.checks import register
+from django.db.models.signals import post_migrate, pre_migrate
 
 
 class OutboxConfig(AppConfig):
@@ -15,10 +11,9 @@ class OutboxConfig(AppConfig):
     verbose_name = "ShadowQ's outbox"
 
     def ready(self) -> None:
-        import_module(f"{self.name}.connections")
-        post_migrate.connect(self._renew_for_test, sender=self)
+        from shadowq.contrib.django.outbox import checks, on_commit, tables  # noqa: PLC0415 - this turns it on
 
-    def _renew_for_test(self, using: str, **_: Any) -> None:
-        """A test database may be made without migrations, and a flush empties only the tables of models."""
-        if hasattr(getattr(sys.modules.get("django.test.utils"), "_TestState", None), "saved_data"):  # Tests run.
-            import_module(f"{self.name}.connections").empty_tables(connections[using])
+        on_commit.install()
+        register(checks.check)
+        pre_migrate.connect(tables.before_migrations, sender=self)
+        post_migrate.connect(tables.after_migrations, sender=self)

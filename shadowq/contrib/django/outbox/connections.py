@@ -1,52 +1,78 @@
-"""Django's databases and transactions, as the outbox needs them. To import this module turns the outbox on."""
+"""Django's databases and transactions, as the outbox needs them. To import this module turns the outbox on.
 
+Model: a transaction belongs to a thread. Django hides it from an event loop, and a forked process has only its copy.
+Invariant: a call within such a transaction raises. It neither goes around it, nor uses the connection of another.
+"""
+
+import asyncio
 import contextlib
-from collections.abc import Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
+import contextvars
+import functools
+import os
+import sys
+import threading
+import weakref
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import Future
 from functools import partial
 from importlib import import_module
 from typing import Any, Final
 
-from django.core.exceptions import ImproperlyConfigured
+from django.core.exceptions import ImproperlyConfigured, SynchronousOnlyOperation
 from django.db import DEFAULT_DB_ALIAS, connections, router
+from django.db.backends.signals import connection_created
 
-from shadowq.outbox import schema
-from shadowq.outbox.database import LIBPQ_TIMEOUTS, Database, in_percent_style
-from shadowq.outbox.transactions import Transaction
+from shadowq.outbox.database import LIBPQ_TIMEOUTS, Database, OutboxError, in_percent_style
+from shadowq.outbox.transactions import FORKED, Transaction
 
 APP: Final = "shadowq_outbox"
 _REMEDY: Final = "Choose a database with outbox.using(connections[ALIAS]), or send at once with outbox.bypass()"
 
-in_its_thread = import_module("asgiref.sync").sync_to_async  # It comes with Django.
+_asgiref = import_module("asgiref.sync")  # It comes with Django.
+in_its_thread = _asgiref.sync_to_async
+migrating: set[str] = set()
+"""These are the aliases on which ``migrate`` runs."""
+calling_back: set[Any] = set()
+"""These connections run the callbacks of a commit."""
+_opened: weakref.WeakKeyDictionary[threading.Thread, weakref.WeakSet[Any]] = weakref.WeakKeyDictionary()
+_of_parent: list[Any] = []
+"""These are the drivers' connections on which this process has inherited a transaction."""
 
 
-def has_outbox(connection: Any) -> bool:
+def runs_tests() -> bool:
+    return hasattr(getattr(sys.modules.get("django.test.utils"), "_TestState", None), "saved_data")
+
+
+def is_shadowq(broker_url: Any) -> bool:
+    return str(broker_url[0] if isinstance(broker_url, list | tuple) else broker_url).startswith("shadowq")
+
+
+def allows_tables(connection: Any) -> bool:
     return connection.vendor in ("postgresql", "sqlite") and bool(router.allow_migrate(connection.alias, APP))
 
 
-def create_tables(connection: Any) -> None:
-    _run(connection, schema.statements(sqlite=connection.vendor == "sqlite"))
+def has_outbox(connection: Any) -> bool:
+    return _has_outbox(connection.alias, *router.routers)
 
 
-def empty_tables(connection: Any) -> None:
-    create_tables(connection)
-    _run(connection, [f"DELETE FROM {table}" for table in schema.TABLES])
+@functools.cache
+def _has_outbox(alias: str, *_routers: object) -> bool:
+    """A router may answer for the request's tenant. In a new thread, it answers as it does to a relay."""
+    return _in_new_thread(lambda: allows_tables(connections[alias]))
 
 
-def drop_tables(connection: Any) -> None:
-    """Refuse to drop committed messages."""
-    if has_outbox(connection):
-        with connection.cursor() as cursor:
-            cursor.execute("SELECT 1 FROM shadowq_outbox LIMIT 1")
-            if cursor.fetchone():
-                raise RuntimeError("shadowq_outbox has rows that are not sent yet: run a worker, or delete them")
-    _run(connection, [f"DROP TABLE {table}" for table in schema.TABLES])
+def _in_new_thread[T](call: Callable[[], T]) -> T:
+    """An executor would refuse this once the main thread has ended."""
 
+    def run() -> None:
+        try:
+            outcome.set_result(call())
+        except BaseException as error:
+            outcome.set_exception(error)
 
-def _run(connection: Any, statements: list[str]) -> None:
-    for statement in statements if has_outbox(connection) else ():
-        with connection.cursor() as cursor:
-            cursor.execute(statement)
+    outcome = Future[T]()
+    threading.Thread(target=contextvars.Context().run, args=[run], daemon=True).start()
+    return outcome.result()
 
 
 def databases() -> list[Database]:
@@ -54,16 +80,47 @@ def databases() -> list[Database]:
 
 
 def in_transaction() -> list[Any]:
-    return [one for one in connections.all() if _is_in_transaction(one)]
+    """A migration of a database without an outbox sends at once, as it did before the project had one."""
+    opened = filter(_is_in_transaction, connections.all())
+    return [one for one in opened if one.alias not in migrating or has_outbox(one)]
+
+
+def is_open(*, only_blocks: bool) -> bool:
+    if opened := in_transaction():
+        return any(one.in_atomic_block or not only_blocks for one in opened)
+    return bool(_calling_back()) or _hides_transaction(can_wait=False)
 
 
 def open_transaction() -> Transaction | None:
     """Return the transaction of this thread, if it has one. Raises ImproperlyConfigured if that is not clear."""
-    opened = in_transaction()
-    usable = [one for one in opened if has_outbox(one)]
-    if len(usable) > 1:
+    if not (opened := in_transaction()):
+        refuse_hidden_transaction(can_wait=False)
+        return next((transaction_of(one)._replace(is_over=True) for one in _calling_back()), None)
+    if len(usable := [one for one in opened if has_outbox(one)]) > 1:
         raise ImproperlyConfigured(f"{' and '.join(one.alias for one in usable)} each have a transaction. {_REMEDY}")
-    return transaction_of((usable or opened)[0]) if opened else None
+    return transaction_of((usable or opened)[0])
+
+
+def _calling_back() -> list[Any]:
+    return [one for one in connections.all() if one in calling_back and has_outbox(one)] if calling_back else []
+
+
+def refuse_hidden_transaction(*, can_wait: bool) -> None:
+    if _hides_transaction(can_wait=can_wait):
+        raise SynchronousOnlyOperation(
+            "This call cannot reach the transaction around its event loop. Start the loop with async_to_sync, and use "
+            "asubmit, aenqueue, asend or sync_to_async. Or send at once with outbox.bypass()"
+        )
+
+
+def _hides_transaction(*, can_wait: bool) -> bool:
+    """A call that ``can_wait`` reaches the thread that has called ``async_to_sync``, but not the loop's own thread."""
+    if asyncio._get_running_loop() is None:
+        return False
+    threads, caller = [threading.current_thread()], getattr(_asgiref.AsyncToSync.executors, "current", None)
+    if not (can_wait or getattr(caller, "_broken", True)):
+        threads.append(caller._work_thread)  # type: ignore[union-attr]
+    return any(_is_in_transaction(one) for thread in threads for one in _opened.get(thread, ()) if one.connection)
 
 
 def default_transaction() -> Transaction:
@@ -74,14 +131,38 @@ def default_transaction() -> Transaction:
 
 def transaction_of(connection: Any) -> Transaction:
     def execute(statement: str, parameters: Mapping[str, object]) -> Any:
+        if has_ended():  # The row would commit by itself. The caller learns of the end.
+            return None
         with connection.cursor() as cursor:
             cursor.execute(in_percent_style(statement), parameters)
             return cursor.fetchone()[0] if cursor.description else None
 
+    def has_ended() -> bool:
+        return bool(outermost != connection.atomic_blocks[:1])
+
     connection = connections[connection.alias]  # It may be the proxy django.db.connection.
+    outermost = connection.atomic_blocks[:1]
+    if connection.connection in _of_parent:
+        raise OutboxError(FORKED)
     if not has_outbox(connection):
         raise ImproperlyConfigured(f"The database {connection.alias} has no outbox. {_REMEDY}")
-    return Transaction(_database_of(connection), execute, in_its_thread(execute))
+    return Transaction(_database_of(connection), execute, in_its_thread(execute), has_ended, connects_like_relays=True)
+
+
+def _note_thread(connection: Any, **_: object) -> None:
+    _opened.setdefault(threading.current_thread(), weakref.WeakSet()).add(connection)
+
+
+def _after_fork() -> None:
+    opened = _opened.get(threading.current_thread(), ())
+    _of_parent.extend(one.connection for one in opened if one.connection and _is_in_transaction(one))
+
+
+connection_created.connect(_note_thread)
+for _early in connections.all(initialized_only=True):
+    _note_thread(_early)
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)
 
 
 def _is_in_transaction(connection: Any) -> bool:
@@ -96,7 +177,13 @@ def _database_of(connection: Any) -> Database:
     in_test_case = any(block._from_testcase for block in connection.atomic_blocks)
     if in_test_case or (sqlite and connection.is_in_memory_db()):
         return Database(name, sqlite, partial(_borrow, connection), partial(_is_in_transaction, connection))
-    return Database(name, sqlite, partial(_connect, connection.alias))
+    return _database_at(connection.alias, connection.settings_dict["NAME"], sqlite=sqlite)
+
+
+@functools.cache
+def _database_at(alias: str, _name: object, *, sqlite: bool) -> Database:
+    """All threads share it, and so what is known of its table. Tests give an alias another database."""
+    return Database(f"django/{alias}", sqlite, partial(_connect, alias))
 
 
 def _borrow(connection: Any) -> contextlib.nullcontext[Any]:
@@ -113,8 +200,7 @@ def _connect(alias: str) -> Iterator[Any]:
     options = options if own.vendor == "sqlite" else LIBPQ_TIMEOUTS | options
     own.settings_dict = own.settings_dict | {"AUTOCOMMIT": True, "OPTIONS": options}
     own.inc_thread_sharing()
-    with ThreadPoolExecutor(1) as thread:  # Django refuses to connect where an event loop runs.
-        thread.submit(own.ensure_connection).result()
+    _in_new_thread(own.ensure_connection)  # Django refuses to connect where an event loop runs.
     try:
         yield own.connection
     finally:

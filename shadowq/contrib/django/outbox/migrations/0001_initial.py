@@ -4,17 +4,21 @@ from typing import Any
 
 from django.db import migrations
 
-from shadowq.contrib.django.outbox.connections import create_tables, drop_tables
+from shadowq.contrib.django.outbox.tables import creation, removal
 
 
-def forwards(_: object, editor: Any) -> None:
-    create_tables(editor.connection)
+class CreateTables(migrations.RunSQL):
+    """The statements depend on the database. Unlike RunPython, this shows them in ``sqlmigrate``."""
 
+    def database_forwards(self, _: str, editor: Any, *__: object) -> None:
+        for statement in creation(editor.connection):
+            editor.execute(statement, None)
 
-def backwards(_: object, editor: Any) -> None:
-    drop_tables(editor.connection)
+    def database_backwards(self, _: str, editor: Any, *__: object) -> None:
+        for statement in removal(editor.connection, only_if_empty=not editor.collect_sql):
+            editor.execute(statement, None)
 
 
 class Migration(migrations.Migration):
     initial = True
-    operations = (migrations.RunPython(forwards, backwards),)
+    operations = (CreateTables("", ""),)
