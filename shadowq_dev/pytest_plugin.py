@@ -59,6 +59,7 @@ def shadowq(
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
     """The rows are checked before any fixture can remove the database."""
+    __tracebackhide__ = True
     yield
     if _HAS_FIXTURE in item.stash:
         _require_sent_rows()
