@@ -32,9 +32,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 @pytest.fixture
-def shadowq(
-    monkeypatch: pytest.MonkeyPatch, pytestconfig: pytest.Config, request: pytest.FixtureRequest
-) -> Iterator[ShadowQ]:
+def shadowq(monkeypatch: pytest.MonkeyPatch, pytestconfig: pytest.Config) -> Iterator[ShadowQ]:
     """ShadowQ for this test alone. The clients of this process and its children use it without further settings."""
     from shadowq_dev.declared_queues import joined  # noqa: PLC0415
     from shadowq_dev.queue_file import read_queue_file  # noqa: PLC0415
@@ -50,18 +48,19 @@ def shadowq(
             _redirect(monkeypatch, running)
         monkeypatch.delenv("SHADOWQ_OUTBOX", raising=False)  # It may name the developer's own database.
         with running.relaying():
-            request.node.stash[_HAS_FIXTURE] = True
-            if hasattr(request.instance, "addCleanup"):  # Django's test cases undo their rows before pytest goes on.
-                request.instance.addCleanup(_require_sent_rows)
+            pytestconfig.stash[_HAS_FIXTURE] = True
             yield running
+            del pytestconfig.stash[_HAS_FIXTURE]
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
-    """The rows are checked before any fixture can remove the database."""
+    """The rows are checked before a fixture can remove the database, or a test case of Django can undo them."""
     __tracebackhide__ = True
+    if _HAS_FIXTURE in item.config.stash and (add := getattr(getattr(item, "instance", None), "addCleanup", None)):
+        add(_require_sent_rows)
     yield
-    if _HAS_FIXTURE in item.stash:
+    if _HAS_FIXTURE in item.config.stash:
         _require_sent_rows()
 
 
