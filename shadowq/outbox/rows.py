@@ -2,8 +2,6 @@
 
 Invariants: every insert goes through ``_statements``, into the table that relays read. A row leaves that table only
 after its queue has stored it. So a task that is looked for in the table first, and then in the queue, cannot be missed.
-For the same reason, a direct send cannot overtake a row of its FIFO group if the table has none. If it has one, the
-send becomes a row behind it.
 """
 
 import asyncio
@@ -11,17 +9,20 @@ import contextlib
 import hashlib
 import json
 import os
-import re
 import sqlite3
 import threading
 import time
 import weakref
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import filterfalse
 from typing import Any, Final, NamedTuple
 
+from msgspec.structs import replace
+
 from shadowq.outbox import schema, search_path
 from shadowq.outbox.binding import Sender, log
+from shadowq.outbox.call_targets import CallTarget, check_of
 from shadowq.outbox.database import VARIABLE, Database, OutboxError, database_at
 from shadowq.outbox.relay import relay_now
 from shadowq.outbox.session import Session
@@ -29,7 +30,7 @@ from shadowq.outbox.transactions import ENDED, Transaction, django_app
 from shadowq.protocol.batches import in_batches
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.option_validation import may_ask, with_options
-from shadowq.protocol.relaying import Row, content_of, is_row_id
+from shadowq.protocol.relaying import CLUSTER, Row, content_of, is_row_id
 from shadowq.protocol.task_options import STATUS_RETENTION
 from shadowq.settings import variable
 
@@ -49,7 +50,6 @@ _FROM_JSON: Final = {
         RETURNING CAST(pg_current_xact_id() AS text), {schema.WAKE}""",
 }
 """The key tells whether the database is SQLite."""
-_lacks_table = re.compile(r'no such table|shadowq_outbox" does not exist').search
 
 used: dict[str, Database] = {}
 """These are the databases in which this process has inserted or relayed, by name."""
@@ -59,7 +59,7 @@ test_senders: list[Sender] = []
 """While a test's server or a drain runs, the last of these reaches it."""
 _tables: weakref.WeakKeyDictionary[Database, str] = weakref.WeakKeyDictionary()
 """This has the qualified name of the table, for each database of PostgreSQL in which this process has inserted."""
-_ordered: set[tuple[str, str]] = set()
+ordered: set[tuple[str, str]] = set()
 """These are the names of each database and FIFO destination for which this process has inserted."""
 _sessions: dict[tuple[int, str, str], _SharedSession] = {}
 
@@ -109,24 +109,39 @@ def check(row: Row) -> None:
         )
 
 
-def insert(transaction: Transaction, rows: Sequence[Row], alias: str = "") -> None:
-    """The rows have passed ``check``. The errors of the application's database library pass through.
+def insert(transaction: Transaction, rows: Sequence[Row], target: CallTarget | None = None, alias: str = "") -> None:
+    """The rows have passed ``check``. Raises OutboxError, and the errors of the application's database library.
 
     An ``alias`` is an id that no row has, for which ``find`` raises UncommittedError as it does for these rows.
     """
     if transaction.execute is None:
         raise TypeError("this transaction is asynchronous: use asubmit, asend or apublish")
-    statements, answer = _statements(transaction, rows, alias), None
+    statements, answer = _statements(transaction, _addressed(transaction.database, rows, target), alias), None
     while step := statements.send(answer):
         answer = transaction.execute(*step)
 
 
-async def ainsert(transaction: Transaction, rows: Sequence[Row]) -> None:
+async def ainsert(transaction: Transaction, rows: Sequence[Row], target: CallTarget | None = None) -> None:
+    address = partial(_addressed, transaction.database, rows, target)
+    rows = await asyncio.to_thread(address) if target and check_of(transaction.database, target).may_wait else address()
     if transaction.aexecute is None:
         return insert(transaction, rows)
     statements, answer = _statements(transaction, rows), None
     while step := statements.send(answer):
         answer = await transaction.aexecute(*step)
+
+
+def _addressed(database: Database, rows: Sequence[Row], target: CallTarget | None) -> Sequence[Row]:
+    """Return the rows with their cluster's id. A test's server takes all rows."""
+    if target is None or test_senders or database.is_busy:
+        return rows
+    (known := check_of(database, target)).require(database, target)
+    tag = {CLUSTER: str(known.cluster)}
+    return (
+        [replace(row, attributes=json.dumps(json.loads(row.attributes) | tag, ensure_ascii=False)) for row in rows]
+        if known.cluster
+        else rows
+    )
 
 
 def _statements(
@@ -143,7 +158,7 @@ def _statements(
     database = transaction.database
     if not database.sqlite and database not in _tables:
         _tables[database] = search_path.table_of(transaction, (yield from run(search_path.QUERY)))
-    statement = f"INSERT INTO {_table(database)} ({', '.join(_FILLED)}) SELECT {_FROM_JSON[database.sqlite]}"
+    statement = f"INSERT INTO {table_of(database)} ({', '.join(_FILLED)}) SELECT {_FROM_JSON[database.sqlite]}"
     encoded = ((row, json.dumps([getattr(row, name) for name in _FILLED], ensure_ascii=False)) for row in rows)
     for batch in in_batches(encoded, lambda one: len(one[1].encode()), INSERT_ROWS_MAX, INSERT_BYTES_MAX):
         transaction_id = yield from run(statement, rows=f"[{','.join(text for _, text in batch)}]")
@@ -151,67 +166,26 @@ def _statements(
         for row, _ in batch:
             recent[alias or row.id] = database, transaction_id and str(int(transaction_id))  # SQL_ASCII gives bytes.
             if row.destination.endswith(".fifo"):
-                _ordered.add((database.name, row.destination))
+                ordered.add((database.name, row.destination))
     if len(recent) > 2 * RECENT_MAX:
         for old in list(recent)[:-RECENT_MAX]:
             recent.pop(old, None)
     yield None
 
 
-def _table(database: Database) -> str:
+def table_of(database: Database) -> str:
     return _tables.get(database, "shadowq_outbox")
 
 
-def _session(database: Database) -> Session:
+def session_of(database: Database) -> Session:
     """To connect to PostgreSQL takes many times as long as a look. The session closes when nobody refers to it."""
     if database.sqlite or database.is_busy:
         return _SharedSession(database)
-    if (session := _sessions.get(key := (os.getpid(), database.name, _table(database)))) is None:
+    if (session := _sessions.get(key := (os.getpid(), database.name, table_of(database)))) is None:
         session = _sessions[key] = _SharedSession(database)
         (timer := threading.Timer(LINGER_S, _sessions.pop, (key, None))).daemon = True
         timer.start()
     return session
-
-
-def may_overtake(queue: str) -> bool:
-    """Return whether a direct send to this queue has to ask ``behind`` first."""
-    return queue.endswith(".fifo") and _knows_outbox()
-
-
-def behind(queue: str, groups: Iterable[str]) -> Transaction | None:
-    """If committed rows of these FIFO groups wait, return what commits further rows behind them. Raises OutboxError.
-
-    A test has no databases but those that it has used.
-    """
-    is_test = test_senders or (django_app() and django_app().runs_tests())
-    named = {one.name: one for one in ([] if is_test else configured())}
-    for database in (used | named).values():
-        try:
-            if _has_rows(session := _session(database), queue, json.dumps([*set(groups)])):
-                break
-        except OutboxError as error:
-            if _lacks_table(str(error)):
-                continue
-            if database.name in named or (not is_test and (database.name, queue) in _ordered):
-                raise OutboxError(f"a send to {queue} must not overtake the rows of its group: {error}") from error
-            log.warning("%s", error)
-    else:
-        return None
-
-    def execute(statement: str, parameters: Mapping[str, object]) -> Any:
-        return next((row[0] for row in session.rows(statement, **parameters)), None)
-
-    return Transaction(database, execute, is_over=True, connects_like_relays=database.name in named)
-
-
-def _has_rows(session: Session, queue: str, groups: str) -> bool:
-    """Each half of the query has an index. A replica's rows do not count, since its primary has the truth."""
-    database = session.database
-    each = "json_each(:groups)" if database.sqlite else "json_array_elements_text(CAST(:groups AS json))"
-    look = f"SELECT 1 FROM {_table(database)} WHERE destination = :queue AND group_id IN (SELECT value FROM {each})"
-    query = f"SELECT (EXISTS ({look} AND retry_at IS NULL) OR EXISTS ({look} AND retry_at IS NOT NULL))"
-    query += "" if database.sqlite else " AND current_setting('transaction_read_only') = 'off'"
-    return not is_busy(database) and bool(session.rows(query, queue=queue, groups=groups)[0][0])
 
 
 def is_busy(database: Database) -> bool:
@@ -235,10 +209,10 @@ def configured(url: str = "") -> list[Database]:
 
 def may_wait(task: str) -> bool:
     """Return whether a task with this id or name may be in an outbox that this process knows."""
-    return _knows_outbox() and bool(is_row_id(task))
+    return knows_outbox() and bool(is_row_id(task))
 
 
-def _knows_outbox() -> bool:
+def knows_outbox() -> bool:
     return bool(used or django_app() or variable(VARIABLE))
 
 
@@ -250,10 +224,12 @@ def find(row_id: str) -> Waiting | None:
     relay_for_test()
     for one in [database] if database else ({one.name: one for one in configured()} | used).values():
         try:
-            session, status = _session(one), "SELECT pg_xact_status(CAST(:id AS xid8)) <> 'committed'"
+            session, status = session_of(one), "SELECT pg_xact_status(CAST(:id AS xid8)) <> 'committed'"
             if transaction_id and not one.is_busy and session.rows(status, id=transaction_id)[0][0]:
                 raise uncommitted(row_id)
-            for found in session.rows(f"SELECT body, coalesce(error, '') FROM {_table(one)} WHERE id = :id", id=row_id):
+            for found in session.rows(
+                f"SELECT body, coalesce(error, '') FROM {table_of(one)} WHERE id = :id", id=row_id
+            ):
                 return Waiting(*found)
         except OutboxError as error:
             if database is not None:
@@ -264,7 +240,7 @@ def find(row_id: str) -> Waiting | None:
 
 def body_in(transaction: Transaction, row_id: str) -> str | None:
     """Return the body of a row as this transaction sees it."""
-    query = f"SELECT max(body) FROM {_table(transaction.database)} WHERE id = :id"
+    query = f"SELECT max(body) FROM {table_of(transaction.database)} WHERE id = :id"
     return transaction.execute(query, {"id": row_id}) if transaction.execute else None
 
 
@@ -299,7 +275,7 @@ def unsent_in_test() -> dict[str, str]:
     relay_for_test()
     unsent: dict[str, str] = {}
     for database in filterfalse(is_busy, list(used.values())):
-        query = f"SELECT CAST(id AS text), destination, error FROM {_table(database)} ORDER BY position"
+        query = f"SELECT CAST(id AS text), destination, error FROM {table_of(database)} ORDER BY position"
         with contextlib.suppress(OutboxError):  # The test has removed its database.
-            unsent |= {one: f"{to}: {error or 'it still waits'}" for one, to, error in _session(database).rows(query)}
+            unsent |= {one: f"{to}: {error or 'it still waits'}" for one, to, error in session_of(database).rows(query)}
     return unsent

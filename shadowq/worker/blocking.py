@@ -51,7 +51,8 @@ class BlockingClient:
     def submit_many(self, queue: str, tasks: Iterable[NewTask]) -> list[str]:
         """In a transaction, the tasks become rows of its outbox (docs/outbox.md)."""
         listed = list(tasks)
-        if ids := task_rows.insert(transactions.current(), queue, messages := [task.message for task in listed]):
+        messages = [task.message for task in listed]
+        if ids := task_rows.insert(transactions.current(), in_outbox.call_target(self.target), queue, messages):
             return ids
         for parent, group in in_outbox.parents_of(listed):
             in_outbox.wait_until_sent(self.target, queue, parent, group, self.target.patience_s)

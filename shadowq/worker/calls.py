@@ -13,7 +13,7 @@ from shadowq.worker.background_loop import call_and_await, call_and_block
 from shadowq.worker.bundles import bundled
 from shadowq.worker.channels import ClientError
 from shadowq.worker.client import LATER_ARE_STORED, NewTask, Target
-from shadowq.worker.in_outbox import await_until_sent, parents_of, wait_until_sent
+from shadowq.worker.in_outbox import await_until_sent, call_target, parents_of, wait_until_sent
 from shadowq.worker.jobs import Job
 from shadowq.worker.queue_declarations import Declaration
 
@@ -40,7 +40,9 @@ def submit_many[R](calls: Iterable[Call[R]]) -> list[Job[R]]:
         return []
     tasks, declared, target, chosen = _shared(listed)
     messages = [task.message for task in tasks]
-    if ids := task_rows.insert(transactions.current(chosen), declared.queue, messages, declared.create_with):
+    if ids := task_rows.insert(
+        transactions.current(chosen), call_target(target), declared.queue, messages, declared.create_with
+    ):
         return _jobs(listed, ids)
     for parent, group in parents_of(tasks):
         wait_until_sent(target, declared.queue, parent, group, target.patience_s)
@@ -52,7 +54,7 @@ async def asubmit_many[R](calls: Iterable[Call[R]]) -> list[Job[R]]:
         return []
     tasks, declared, target, chosen = _shared(listed)
     transaction, messages = await transactions.acurrent(chosen), [task.message for task in tasks]
-    if ids := await task_rows.ainsert(transaction, declared.queue, messages, declared.create_with):
+    if ids := await task_rows.ainsert(transaction, call_target(target), declared.queue, messages, declared.create_with):
         return _jobs(listed, ids)
     for parent, group in parents_of(tasks):
         await await_until_sent(target, declared.queue, parent, group, target.patience_s)

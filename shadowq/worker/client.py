@@ -20,6 +20,7 @@ from shadowq.client.redirect import GRPC_REDIRECT
 from shadowq.client.retry_policy import GRPC_CALL, GRPC_CAUSES, AttemptError, Cause, Retries
 from shadowq.client.tracing import span
 from shadowq.outbox import transactions
+from shadowq.outbox.call_targets import CallTarget
 from shadowq.protocol.batches import in_batches
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX, ID_CHARACTERS_MAX, MIB
 from shadowq.protocol.text_validation import is_name
@@ -254,8 +255,11 @@ class Client:
                 "Client cannot join a transaction: use outbox.asend, a function's asubmit or BlockingClient, "
                 "or send at once with outbox.bypass()"
             )
-        messages = [task.message for task in tasks]
-        return await task_rows.ainsert(None, queue, messages) or await self._submit(queue, messages, {})
+        messages, loop = [task.message for task in tasks], asyncio.get_running_loop()
+        target = CallTarget(
+            self.target.managers, lambda data: asyncio.run_coroutine_threadsafe(self._relay(data), loop).result()
+        )
+        return await task_rows.ainsert(None, target, queue, messages) or await self._submit(queue, messages, {})
 
     async def _submit(self, queue: str, tasks: list[pb.NewTask], ids: dict[int, str]) -> list[str]:
         """Stores the tasks whose places ``ids`` lacks, and adds them. After an error, it begins no further part."""

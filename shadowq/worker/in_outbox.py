@@ -10,6 +10,7 @@ from typing import Final
 
 from shadowq.outbox import OutboxError, UncommittedError, rows
 from shadowq.outbox.binding import Sender
+from shadowq.outbox.call_targets import CallTarget
 from shadowq.worker.background_loop import call_and_block
 from shadowq.worker.channels import ClientError
 from shadowq.worker.client import ATTEMPT_S, Client, NewTask, Status, Target
@@ -22,6 +23,10 @@ IN_OUTBOX: Final = "it is in the outbox"
 def sender(target: Target) -> Sender:
     """The relay repeats a batch by itself, so the client gives up after one attempt's time."""
     return lambda data: call_and_block(replace(target, patience_s=ATTEMPT_S), partial(Client._relay, data=data))
+
+
+def call_target(target: Target) -> CallTarget:
+    return CallTarget(target.managers, sender(target))
 
 
 def parents_of(tasks: list[NewTask]) -> set[tuple[str, str]]:

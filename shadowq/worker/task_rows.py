@@ -2,7 +2,8 @@
 
 from functools import partial
 
-from shadowq.outbox import rows
+from shadowq.outbox import group_order, rows
+from shadowq.outbox.call_targets import CallTarget
 from shadowq.outbox.messages import new_row
 from shadowq.outbox.transactions import Transaction
 from shadowq.protocol.errors import InvalidMessageError
@@ -13,26 +14,28 @@ from shadowq.v1.order import order_problem
 from shadowq.worker.channels import ClientError
 
 
-def insert(transaction: Transaction | None, queue: str, tasks: list[pb.NewTask], create_with: str = "") -> list[str]:
+def insert(
+    transaction: Transaction | None, target: CallTarget, queue: str, tasks: list[pb.NewTask], create_with: str = ""
+) -> list[str]:
     """Return the rows' ids, or none if the caller has to send the tasks at once.
 
     Without a transaction, they become rows only if they would overtake committed rows of their FIFO groups.
     """
-    if transaction is None and rows.may_overtake(queue):
-        transaction = rows.behind(queue, (task.group for task in tasks))
+    if transaction is None and group_order.may_overtake(queue):
+        transaction = group_order.behind(queue, (task.group for task in tasks))
     if transaction is None:
         return []
-    rows.insert(transaction, made := _rows_of(queue, tasks, create_with))
+    rows.insert(transaction, made := _rows_of(queue, tasks, create_with), target)
     return [row.id for row in made]
 
 
 async def ainsert(
-    transaction: Transaction | None, queue: str, tasks: list[pb.NewTask], create_with: str = ""
+    transaction: Transaction | None, target: CallTarget, queue: str, tasks: list[pb.NewTask], create_with: str = ""
 ) -> list[str]:
     if transaction is None:
-        keep_order = partial(insert, None, queue, tasks, create_with)
-        return await rows.in_thread(keep_order) if rows.may_overtake(queue) else []
-    await rows.ainsert(transaction, made := _rows_of(queue, tasks, create_with))
+        keep_order = partial(insert, None, target, queue, tasks, create_with)
+        return await rows.in_thread(keep_order) if group_order.may_overtake(queue) else []
+    await rows.ainsert(transaction, made := _rows_of(queue, tasks, create_with), target)
     return [row.id for row in made]
 
 

@@ -12,7 +12,7 @@ import psycopg
 import pytest
 
 from shadowq import outbox
-from shadowq.outbox import rows
+from shadowq.outbox import call_targets, rows
 from shadowq.outbox.arrivals import Arrivals
 from shadowq.outbox.binding import Binding
 from shadowq.outbox.database import database_at
@@ -103,6 +103,7 @@ def _no_databases_of_other_tests():
     yield
     rows.used.clear()
     rows.recent.clear()
+    call_targets._checks.clear()
 
 
 @pytest.fixture

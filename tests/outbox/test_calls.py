@@ -18,6 +18,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from shadowq import BlockingClient, Client, ClientError, NewTask, asubmit_many, outbox, submit_many
 from shadowq.outbox import rows
+from shadowq.outbox.schema import SLEEP_LOCK
 from shadowq.protocol.limits import MIB
 from tests.outbox.conftest import Db, new_postgres_url
 from tests.outbox.test_jobs import NOWHERE, Shop, transaction_of, url_for
@@ -261,7 +262,7 @@ def test_statements_are_bounded_in_bytes_and_one_bad_task_inserts_nothing(db):
 
 
 def test_an_insert_notifies_only_while_a_relay_sleeps(pg):
-    lock = "SELECT pg_advisory_lock(6003579777237123072 + CAST(CAST('shadowq_outbox' AS regclass) AS bigint))"
+    lock = f"SELECT pg_advisory_lock({SLEEP_LOCK} + CAST(CAST('shadowq_outbox' AS regclass) AS bigint))"
     with psycopg.connect(pg.url, autocommit=True) as relay:
         relay.execute("LISTEN shadowq_outbox")
         pg.send("plain", "unnoticed")

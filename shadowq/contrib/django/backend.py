@@ -33,6 +33,7 @@ from shadowq.contrib.django.framework import (
 from shadowq.contrib.django.records import TOO_LARGE, Call, Outcome, decode
 from shadowq.contrib.lease_renewal import LEASE_S, checked_lease_s
 from shadowq.contrib.queues import Failure, Queues
+from shadowq.contrib.relay_sender import call_target
 from shadowq.contrib.sqs_client import (
     DEFAULT_REGION,
     Address,
@@ -173,7 +174,8 @@ class ShadowQBackend(BaseTaskBackend):
         with django_errors():
             try:
                 if (transaction := transactions.current()) is not None:
-                    rows.insert(transaction, [self.cluster.row(*message, row_id=rows.id_for(name))])
+                    row = self.cluster.row(*message, row_id=rows.id_for(name))
+                    rows.insert(transaction, [row], call_target(self.cluster.managers))
                 else:
                     self.cluster.send(*message)
             except NoSuchQueueError:

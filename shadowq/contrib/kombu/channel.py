@@ -26,6 +26,7 @@ from shadowq.contrib.kombu.session import Session
 from shadowq.contrib.multi_queue_poll import Subscription
 from shadowq.contrib.queues import PROGRESS, Delivery, Failure, Sends
 from shadowq.contrib.read_ahead import ReadAhead
+from shadowq.contrib.relay_sender import call_target
 from shadowq.contrib.sqs_client import NoSuchQueueError, RefusedError, ThrottledError, UnavailableError
 from shadowq.contrib.threads import in_parallel
 from shadowq.outbox import rows, transactions
@@ -274,7 +275,7 @@ class Channel(virtual.Channel):
             retentions_s = {one.queue: topology.declared.get(one.queue, Declaration()).message_ttl_s for one in queues}
             row = self.session.queues.row
             new_rows = [row(queue, *content[:3], retention_s=one) for queue, one in retentions_s.items()]
-            rows.insert(transaction, new_rows, alias)
+            rows.insert(transaction, new_rows, call_target(self.session.queues.managers), alias)
             return bool(queues)
         if not exchange:
             return topology.send(self._binding(routing_key, "", ""), *content, create=persistent)
