@@ -100,7 +100,7 @@ class Cluster:
         self.browser = SqsEndpoint(self.looker, sqs)
         self._tasks: list[asyncio.Task[None]] = []
 
-    async def start(self, port: int) -> None:
+    async def start(self, port: int = 0) -> None:
         """Returns once the declared queues and topics exist. Raises ConfigError if they cannot.
 
         To a database's outbox, it is the same cluster whenever it is started on this port.

@@ -48,8 +48,8 @@ class Upgrade:
 
     def record_of(self, version: int) -> ClusterVersion:
         """A cluster without an id takes the random id of this process."""
-        cluster_id = self.cluster_id or self._env.me.process_id
-        return ClusterVersion(version=version, cluster_id=cluster_id if version >= CLUSTER_IDS else 0)
+        cluster_id = (self.cluster_id or self._env.me.process_id) if version >= CLUSTER_IDS else 0
+        return ClusterVersion(version=version, cluster_id=cluster_id)
 
     def learn(self, version: int) -> bool:
         """Note that etcd or a node names this version. Return whether ``env.version`` has risen."""

@@ -70,7 +70,7 @@ def pongs(monkeypatch: pytest.MonkeyPatch) -> dict[str, roll_call.Health]:
 
 def test_no_request_goes_to_a_manager_before_the_last_release(pongs: dict[str, roll_call.Health]) -> None:
     pongs.update(dict.fromkeys(pongs, SOUND | {"version": "0.4.0.dev0"}))
-    with pytest.raises(ClusterError, match=r"runs release 0\.4\.0\.dev0: .* upgrade through 0\.5\.0"):
+    with pytest.raises(ClusterError, match=r"runs release 0\.4\.0\.dev0: .* upgrade through 0\.6\.0"):
         AdminClient(pongs).with_roll_call().upgrade_state()
 
 

@@ -38,7 +38,7 @@ from shadowq.net.name_resolution import Resolver
 from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.joining import IDENTITY_PATH, Announcement, Identity
 from shadowq.protocol.node_messages import Welcome
-from shadowq.protocol.versions import NEWEST, OLDEST_DATA, OLDEST_PEER
+from shadowq.protocol.versions import CLUSTER_IDS, NEWEST, OLDEST_DATA, OLDEST_PEER
 from tests.dns_server import DnsServer
 from tests.waiting import until
 
@@ -84,7 +84,9 @@ class Bench:
         self.directory.managers["m"] = SimpleNamespace(region="r0")
         self.linked: dict[str, Any] = {}
         links = SimpleNamespace(nodes=self.linked, managers={})
-        core = SimpleNamespace(directory=self.directory, env=SimpleNamespace(links=links))
+        core = SimpleNamespace(
+            directory=self.directory, env=SimpleNamespace(links=links, me=SimpleNamespace(process_id=7))
+        )
         core.env.directory, core.config = self.directory, SimpleNamespace(manager="m")
         core.upgrade = Upgrade(core.env)
         core.recoveries = Recoveries(core.env, core.upgrade)
@@ -385,7 +387,9 @@ async def test_an_empty_etcd_finishes_no_upgrade(bench, place, *, joins, has_log
         await bench.nodes.join(Announcement(identity=place.identity, address=place.address))
     else:
         await Nodes(bench.driver, bench.etcd, bench.nodes._peers, "c", [place.address]).begin_cluster()
-    assert (await bench.etcd.get(CLUSTER_VERSION_KEY)).value == encode_record(ClusterVersion(version=version))
+    assert (await bench.etcd.get(CLUSTER_VERSION_KEY)).value == encode_record(
+        ClusterVersion(version=version, cluster_id=7 * (version >= CLUSTER_IDS))
+    )
 
 
 async def test_a_manager_without_nodes_waits_for_the_first_to_join(bench: Bench, place: Place) -> None:

@@ -8,11 +8,9 @@ from tests.cluster.virtual_cluster import World
 CALL = b"c" * 12
 
 
-@pytest.mark.parametrize(
-    ("version", "attempt", "result", "held"), [(6, 1, Refused(Refusal.RETRIED), 1), (6, 2, None, 0), (5, 1, None, 0)]
-)
-def test_a_shard_that_has_opened_with_the_bar_refuses_it(version, attempt, result, held):
-    world = World(version=version)
+@pytest.mark.parametrize(("attempt", "result", "held"), [(1, Refused(Refusal.RETRIED), 1), (2, None, 0)])
+def test_a_shard_that_has_opened_with_the_bar_refuses_it(attempt, result, held):
+    world = World()
     world.ask(Bars([], [(CALL, 2)]))
     world.ask(Send([Content("later")]))
     assert world.ask(Purge(CALL, attempt))[1] == result
