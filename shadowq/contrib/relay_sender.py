@@ -11,5 +11,5 @@ def sender(managers: SqsClient) -> Sender:
     return lambda data: b64decode(managers.call("Relay", Data=b64encode(data).decode()).get("Data", ""))
 
 
-def call_target(managers: SqsClient) -> CallTarget:
-    return CallTarget(managers.address, sender(managers))
+def call_target(managers: SqsClient, *, is_second: bool = False) -> CallTarget:
+    return CallTarget("sqs", frozenset(managers.address.hosts), sender(managers), is_second)

@@ -5,20 +5,17 @@ has no row of its group. If it has one, the send becomes a row behind it.
 """
 
 import json
-import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from shadowq.outbox import rows
 from shadowq.outbox.binding import log
-from shadowq.outbox.database import OutboxError
-from shadowq.outbox.session import Session
+from shadowq.outbox.database import VARIABLE, OutboxError
+from shadowq.outbox.session import MissingTableError, Session
 from shadowq.outbox.transactions import Transaction, django_app
 
 SEARCHED_ROWS_MAX: Final = 1_000
 """If so many ready rows wait for the queue, a send goes behind them without a search for its group."""
-
-_lacks_table = re.compile(r'no such table|shadowq_outbox" does not exist').search
 
 
 def may_overtake(queue: str) -> bool:
@@ -37,11 +34,12 @@ def behind(queue: str, groups: Iterable[str]) -> Transaction | None:
         try:
             if _has_rows(session := rows.session_of(database), queue, json.dumps([*set(groups)])):
                 break
+        except MissingTableError:
+            continue
         except OutboxError as error:
-            if _lacks_table(str(error)):
-                continue
             if database.name in named or (not is_test and (database.name, queue) in rows.ordered):
-                raise OutboxError(f"a send to {queue} must not overtake the rows of its group: {error}") from error
+                remedy = f"Try again when the database answers, or correct {VARIABLE}"
+                raise OutboxError(f"a send to {queue} must not overtake its group's rows: {error}. {remedy}") from error
             log.warning("%s", error)
     else:
         return None

@@ -49,7 +49,7 @@ _FROM_JSON: Final = {
         FROM jsonb_array_elements(CAST(CAST(:rows AS text) AS jsonb)) WITH ORDINALITY ORDER BY ordinality
         RETURNING CAST(pg_current_xact_id() AS text), {schema.WAKE}""",
 }
-"""The key tells whether the database is SQLite."""
+"""These clauses unpack ``:rows``, for SQLite (True) and for PostgreSQL (False)."""
 
 used: dict[str, Database] = {}
 """These are the databases in which this process has inserted or relayed, by name."""
@@ -69,10 +69,10 @@ class UncommittedError(OutboxError):
 
 
 class _SharedSession(Session):
-    """Its last user closes it, unless that is a forked process."""
+    """It waits for locks as the application would. Its last user closes it, unless that is a forked process."""
 
     def __init__(self, database: Database) -> None:
-        super().__init__(database)
+        super().__init__(database, lock_wait_ms=0)
         self._opener_pid = os.getpid()
 
     def __del__(self, getpid: Callable[[], int] = os.getpid) -> None:
@@ -123,7 +123,9 @@ def insert(transaction: Transaction, rows: Sequence[Row], target: CallTarget | N
 
 async def ainsert(transaction: Transaction, rows: Sequence[Row], target: CallTarget | None = None) -> None:
     address = partial(_addressed, transaction.database, rows, target)
-    rows = await asyncio.to_thread(address) if target and check_of(transaction.database, target).may_wait else address()
+    rows = (
+        await asyncio.to_thread(address) if target and check_of(transaction.database, target).may_block else address()
+    )
     if transaction.aexecute is None:
         return insert(transaction, rows)
     statements, answer = _statements(transaction, rows), None
@@ -157,7 +159,7 @@ def _statements(
 
     database = transaction.database
     if not database.sqlite and database not in _tables:
-        _tables[database] = search_path.table_of(transaction, (yield from run(search_path.QUERY)))
+        _tables[database] = search_path.resolve_table(transaction, (yield from run(search_path.QUERY)))
     statement = f"INSERT INTO {table_of(database)} ({', '.join(_FILLED)}) SELECT {_FROM_JSON[database.sqlite]}"
     encoded = ((row, json.dumps([getattr(row, name) for name in _FILLED], ensure_ascii=False)) for row in rows)
     for batch in in_batches(encoded, lambda one: len(one[1].encode()), INSERT_ROWS_MAX, INSERT_BYTES_MAX):

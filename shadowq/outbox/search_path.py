@@ -22,18 +22,20 @@ QUERY: Final = """SELECT CAST(json_build_array(session_user, reset_val, coalesce
 )) AS text) FROM pg_settings WHERE name = 'search_path'"""
 """It selects the role, the connection's first path, the role's own path, and the schemas that have the table."""
 
+_SCHEMA: Final = """SELECT CAST(nspname AS text) FROM pg_namespace
+    WHERE oid = (SELECT relnamespace FROM pg_class WHERE oid = to_regclass('shadowq_outbox'))"""
 _names_in = re.compile(r'"((?:[^"]|"")*)"|([^\s,]+)').findall
 
 
-def table_of(transaction: Transaction, answer: str) -> str:
+def resolve_table(transaction: Transaction, answer: str) -> str:
     """Return the table's qualified name, given the ``answer`` to QUERY. Raises OutboxError."""
     role, first_path, own_path, schemas = json.loads(answer)
     found = _first_on(first_path, role, schemas)
     if not transaction.connects_like_relays:  # The options of this connection may be a tenant's.
         found |= _first_on(own_path, role, schemas)
-    elif schemas and not found:  # The application's code may set the path of each new connection.
+    elif schemas and not found:  # The application's code may set the path or role of each new connection.
         with Session(transaction.database) as session:
-            found = _first_on(session.rows("SHOW search_path")[0][0], role, schemas)
+            found = {name for (name,) in session.rows(_SCHEMA)}
     if len(found) != 1:
         problem = f"relays may read the table in {' or '.join(sorted(found))}" if found else "relays find no table"
         raise OutboxError(

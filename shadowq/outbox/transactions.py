@@ -24,6 +24,10 @@ from shadowq.protocol.errors import ConfigError
 _REMEDY: Final = "Give this call a transaction of its own, or send it at once with outbox.bypass()"
 ENDED: Final = f"this call has outlived the block or session of its transaction. {_REMEDY}"
 FORKED: Final = f"this process was forked within a transaction, which belongs to its parent. {_REMEDY}"
+OTHER_CONTEXT: Final = (
+    "this block has ended in another context than it began in, so its calls did not join the transaction. "
+    "In FastAPI, put outbox.using into the endpoint, or into an async dependency"
+)
 
 _innermost: ContextVar[_Block | None] = ContextVar("transaction", default=None)
 _databases: weakref.WeakKeyDictionary[Any, Database] = weakref.WeakKeyDictionary()
@@ -55,11 +59,12 @@ class _Block:
     outer: _Block | None
     pid: int
     has_ended: bool = False
+    has_failed: bool = False
 
     def counts(self) -> bool:
-        """While the transaction of an ended block goes on, a call may neither join it nor go around it."""
+        """A call may neither join nor go around the transaction of an ended block that goes on, or has failed."""
         if self.has_ended:
-            return _is_in_progress(self.chosen)
+            return _is_in_progress(self.chosen) or (self.has_failed and self.chosen not in (None, False))
         return self.pid == os.getpid() or self.chosen not in (None, False)
 
 
@@ -68,17 +73,25 @@ def using(transaction: object) -> Iterator[None]:
     """Make the submits of this block part of the transaction of a session or connection."""
     if callable(transaction) and _is_scoped(transaction):  # Another thread would get another session from it.
         transaction = transaction()
+    if "django" in _libraries_of(transaction) and django_app():
+        transaction = django_app().resolved(transaction)
     note(transaction)
     token = _innermost.set(block := _Block(transaction, _block(), os.getpid()))
     try:
         yield
+    except BaseException:
+        block.has_failed = True
+        raise
     finally:
         block.has_ended = True
-        _innermost.reset(token)
+        try:
+            _innermost.reset(token)
+        except ValueError:
+            raise OutboxError(OTHER_CONTEXT) from None
 
 
 def bypass() -> contextlib.AbstractContextManager[None]:
-    """Send the submits of this block at once, whether or not a surrounding transaction commits."""
+    """Send the submits of this block whether or not a surrounding transaction commits."""
     return using(False)
 
 
@@ -184,7 +197,7 @@ def _require_owner(given: Any) -> None:
     if (seen := _seen.get(given, life := _life(given))) is FORKED:
         raise OutboxError(FORKED)
     if getattr(given, "_pool", True) is None or (seen is not life and not _is_in_progress(given)):
-        raise OutboxError(f"{ENDED}. To use a closed session again, call its begin() first")
+        raise OutboxError(f"{ENDED}. After close() or expunge_all(), call the session's begin() first")
     _seen[given] = life
 
 

@@ -257,7 +257,9 @@ class Client:
             )
         messages, loop = [task.message for task in tasks], asyncio.get_running_loop()
         target = CallTarget(
-            self.target.managers, lambda data: asyncio.run_coroutine_threadsafe(self._relay(data), loop).result()
+            "grpc",
+            frozenset(self.target.managers),
+            lambda data: asyncio.run_coroutine_threadsafe(self._relay(data), loop).result(),
         )
         return await task_rows.ainsert(None, target, queue, messages) or await self._submit(queue, messages, {})
 

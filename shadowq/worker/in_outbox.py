@@ -26,7 +26,7 @@ def sender(target: Target) -> Sender:
 
 
 def call_target(target: Target) -> CallTarget:
-    return CallTarget(target.managers, sender(target))
+    return CallTarget("grpc", frozenset(target.managers), sender(target))
 
 
 def parents_of(tasks: list[NewTask]) -> set[tuple[str, str]]:

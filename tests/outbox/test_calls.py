@@ -1,6 +1,7 @@
 """A call that returns has reached its queue, or will, and in its order. Otherwise it raises."""
 
 import asyncio
+import contextlib
 import contextvars
 import os
 import subprocess
@@ -23,6 +24,7 @@ from shadowq.protocol.limits import MIB
 from tests.outbox.conftest import Db, new_postgres_url
 from tests.outbox.test_jobs import NOWHERE, Shop, transaction_of, url_for
 from tests.postgres_server import PASSWORD, USER
+from tests.waiting import wait_for
 
 ASYNCPG, PSYCOPG = ("asyncpg", "aiosqlite"), ("psycopg", "pysqlite")
 COPY = "CREATE SCHEMA {0}; CREATE TABLE {0}.shadowq_outbox (LIKE public.shadowq_outbox INCLUDING ALL)".format
@@ -44,6 +46,35 @@ def engine_of(db, **options):
 
 
 # --- inherited contexts and processes ------------------------------------------------------------------------------
+
+
+def test_a_call_that_outlives_a_failed_block_is_not_sent(db):
+    with contextlib.suppress(ZeroDivisionError), db.transaction() as connection, outbox.using(connection):
+        inherited = contextvars.copy_context()
+        raise ZeroDivisionError
+    with pytest.raises(outbox.OutboxError, match="outlived"):
+        inherited.run(NOWHERE.submit, "q", "the sibling of a task that has failed")
+
+
+def test_a_block_that_spans_two_contexts_says_that_nothing_has_joined(db):
+    with db.transaction() as connection:
+        contextvars.copy_context().run((block := outbox.using(connection)).__enter__)
+        with pytest.raises(outbox.OutboxError, match="FastAPI"):
+            contextvars.copy_context().run(block.__exit__, None, None, None)
+
+
+def test_a_fifo_submit_waits_for_a_lock_on_the_table(pg, server):
+    def is_waiting():
+        return pg.sql("SELECT 1 FROM pg_locks WHERE NOT granted AND now() - waitstart > '0.3 s'")
+
+    pg.send("q.fifo", "first", group="g")
+    with ThreadPoolExecutor(1) as thread:
+        with pg.transaction() as migration:
+            migration.execute("LOCK shadowq_outbox")
+            call = thread.submit(BlockingClient(server.grpc).submit, "q.fifo", "second", group="g", unique_key="k")
+            wait_for(lambda: call.done() or is_waiting(), 30)
+        call.result()
+    assert len(pg.waiting()) == 2
 
 
 @pytest.mark.parametrize("kind", ["driver", "connection", "session", "scoped"])

@@ -61,7 +61,7 @@ def test_the_refusal_ends_when_a_relay_has_bound_the_database_to_the_calls_clust
     with db.transaction() as connection, outbox.using(connection):
         by_client(second)
     db.relay(second)
-    assert second.bodies("q") == ["first", "task"]
+    assert (second.bodies("q"), held(db)) == (["task"], ["first"])
 
 
 @pytest.mark.parametrize("why", ["no relay has run yet", "the role may not read the binding"])
@@ -83,6 +83,15 @@ def test_only_the_first_call_waits_for_a_cluster_that_is_down(db, server, monkey
     begun(db, server, "q")
     with db.transaction() as connection, outbox.using(connection):
         BlockingClient(CLOSED).submit("q", "task")
-    assert [one.may_wait for one in call_targets._checks.values()] == [False]
+    assert [one.may_block for one in call_targets._checks.values()] == [False]
     db.relay(server)
     assert server.bodies("q") == ["first", "task"]
+
+
+def test_a_silent_cluster_is_refused_if_the_process_knows_the_databases_at_other_hosts(db, second, monkeypatch):
+    with db.transaction() as connection, outbox.using(connection):
+        by_client(second)
+        monkeypatch.setattr(call_targets, "WAIT_S_MAX", 0.05)
+        with pytest.raises(outbox.OutboxError, match="does not answer"):
+            BlockingClient(CLOSED).submit("q", "task")
+    assert len(db.waiting()) == 1

@@ -174,8 +174,10 @@ class ShadowQBackend(BaseTaskBackend):
         with django_errors():
             try:
                 if (transaction := transactions.current()) is not None:
-                    row = self.cluster.row(*message, row_id=rows.id_for(name))
-                    rows.insert(transaction, [row], call_target(self.cluster.managers))
+                    row, managers = self.cluster.row(*message, row_id=rows.id_for(name)), self.cluster.managers
+                    rows.insert(
+                        transaction, [row], call_target(managers, is_second=is_second_cluster(managers.address))
+                    )
                 else:
                     self.cluster.send(*message)
             except NoSuchQueueError:

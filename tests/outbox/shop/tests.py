@@ -130,6 +130,8 @@ class Draining:
                     async_to_sync(call)(submit)
             with pytest.raises(SynchronousOnlyOperation, match="async_to_sync"):
                 asyncio.run(charge.asubmit("b"))
+            with outbox.using(connection), pytest.raises(outbox.OutboxError, match="another thread"):
+                async_to_sync(asyncio.to_thread)(charge.submit, "d")
         async_to_sync(call)(charge.submit)
         assert (waiting(), len(dev.messages("jobs"))) == ([], 1)
 

@@ -13,7 +13,7 @@ from django.utils.module_loading import import_string
 from shadowq.contrib.django.outbox.connections import APP, has_outbox, is_shadowq
 
 FITTING_BACKENDS: Final = {"ShadowQBackend", "DatabaseBackend", "ImmediateBackend", "DummyBackend"}
-"""The second has a table of its own, and the last two send nothing."""
+"""DatabaseBackend writes in the transaction. ImmediateBackend and DummyBackend send nothing."""
 
 
 def check(**_: object) -> list[Any]:

@@ -21,6 +21,7 @@ from typing import Any, Final
 from django.core.exceptions import ImproperlyConfigured, SynchronousOnlyOperation
 from django.db import DEFAULT_DB_ALIAS, connections, router
 from django.db.backends.signals import connection_created
+from django.utils.connection import ConnectionProxy
 
 from shadowq.outbox.database import LIBPQ_TIMEOUTS, Database, OutboxError, in_percent_style
 from shadowq.outbox.transactions import FORKED, Transaction
@@ -129,6 +130,11 @@ def default_transaction() -> Transaction:
     return transaction_of(connections[DEFAULT_DB_ALIAS])
 
 
+def resolved(connection: Any) -> Any:
+    """The proxy django.db.connection would stand for another connection in another thread."""
+    return connections[connection.alias] if isinstance(connection, ConnectionProxy) else connection
+
+
 def transaction_of(connection: Any) -> Transaction:
     def execute(statement: str, parameters: Mapping[str, object]) -> Any:
         if has_ended():  # The row would commit by itself. The caller learns of the end.
@@ -140,7 +146,9 @@ def transaction_of(connection: Any) -> Transaction:
     def has_ended() -> bool:
         return bool(outermost != connection.atomic_blocks[:1])
 
-    connection = connections[connection.alias]  # It may be the proxy django.db.connection.
+    given, connection = resolved(connection), connections[connection.alias]
+    if given is not connection and given.in_atomic_block:
+        raise OutboxError("this call's transaction belongs to another thread: make the call there, or in sync_to_async")
     outermost = connection.atomic_blocks[:1]
     if connection.connection in _of_parent:
         raise OutboxError(FORKED)
