@@ -1,6 +1,7 @@
 """Tells a relay whether a queue has had rows before. They may have come back with a restore or a copy of a database.
 
-Invariant: a row is called absent only if its shard's history is complete since before the row's insert.
+Invariant: a row is called absent only if its shard's history is complete since before the row's insert, or if no queue
+could have taken it.
 """
 
 from distribution_manager.access.principals import Principal
@@ -19,7 +20,6 @@ from shadowq.protocol.topics import is_topic
 
 CLOCK_STEP_MS_MAX = 60_000
 """The search begins this much before a row's insert."""
-NO_HISTORY = "its queue's history does not reach back to its insert"
 
 
 async def newest_row_ms(queues: QueueService, queue: QueueMetadata, principal: Principal) -> int:
@@ -45,7 +45,7 @@ async def answer_inquiry(
     margin_ms = CLOCK_STEP_MS_MAX + max(inquiry.now_ms - queues.unix_ms, 0)
     since_ms = max(min(inserted_ms for _, _, inserted_ms in rows) - margin_ms, 0)
     up_to_seq = up_to_seq or (await queues.summarize(queue, shard)).seq
-    asked = Search([], Filter(), up_to_seq, since_ms, [parts_of_id(row_id) for row_id, _, _ in rows])
+    asked = Search([], Filter(), up_to_seq, since_ms, messages=[parts_of_id(row_id) for row_id, _, _ in rows])
     found = await queues.search_history(shard, asked)
     outcome.stored, places = [rows[place][0] for place in found.seqs], set(found.seqs)
     if found.up_to_seq:
@@ -57,7 +57,7 @@ async def answer_inquiry(
     statuses = await queues.describe_many(queue, [] if is_topic(queue.name) else unproven, principal, brief=True)
     known = {row_id for (row_id, _), status in zip(unproven, statuses, strict=False) if status}
     outcome.stored += known
-    outcome.refused = {row_id: NO_HISTORY for row_id, _ in unproven if row_id not in known}
+    outcome.unknown = [row_id for row_id, _ in unproven if row_id not in known]
     return outcome
 
 

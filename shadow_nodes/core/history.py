@@ -116,9 +116,11 @@ def _search(replica: Replica, asked: Search) -> Iterator[SearchStep]:
     span, places = SPAN_ENTRIES_MIN, {identity: place for place, identity in enumerate(asked.messages)}
     while (seq := max(first_seq, _start_seq(replica), up_to_seq - span)) < up_to_seq:
         chunks = retained.chunks(seq, up_to_seq)
-        if places:
+        if asked.messages:
             for chunk in chunks:
                 yield [places.pop(one) for one in places.keys() & identities_in(chunk)], up_to_seq
+            if not places:
+                break
         elif not asked.needles:
             yield from _with_text(replica, chunks, asked, seq, up_to_seq)
         yield _with_needles(chunks, asked.needles, seq, up_to_seq)[::-1], (up_to_seq := seq)

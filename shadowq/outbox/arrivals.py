@@ -12,7 +12,7 @@ from typing import Final
 from shadowq.outbox.session import Session
 
 LOOK_ROWS_MAX: Final = 20_000
-NO_END: Final = 2**63 - 1
+POSITION_MAX: Final = 2**63 - 1
 
 Ranges = dict[str, tuple[int, int]]
 """For each destination, the first and the last position between which it has ready rows."""
@@ -41,10 +41,10 @@ class Arrivals:
     def __init__(self, session: Session) -> None:
         self._session, self.seen = session, 0
         self.writers: dict[str, int] = {}
-        """Each open transaction that may have unseen rows has them only after its position here."""
+        """This maps each open transaction that may have rows to the position after which they can appear."""
 
     def look(self) -> Ranges:
-        found = self._session.rows(_LOOK, after=self.seen, through=NO_END)
+        found = self._session.rows(_LOOK, after=self.seen, through=POSITION_MAX)
         last = max((one[2] for one in found), default=self.seen)
         has_gap = sum(one[3] for one in found) != last - self.seen and not self._session.database.sqlite
         if has_gap or self.writers:

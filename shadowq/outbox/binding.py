@@ -1,9 +1,8 @@
 """Binds a database to the one cluster that it feeds, and notices when it is a copy that feeds another.
 
-Model: the stream named BINDING has the cluster's id, and the *place* of the database: a number that changes when the
-database is copied, restored or restarted. A relay of another cluster takes the binding over at once if the place has
-changed. The rows up to then are the original's, and are held. In the same place, it waits until the bound cluster's
-relays have stopped.
+Model: the row named BINDING has the cluster's id, and the database's *fingerprint*: a number that changes when the
+database is copied, restored or restarted. A relay of another cluster takes the binding over at once if the fingerprint
+has changed, and otherwise when the bound cluster's relays have stopped. The rows up to then are held.
 Invariant: a relay sends only to the cluster of its binding, since each request names that.
 """
 
@@ -38,14 +37,14 @@ _OWN_ROW: Final = f"destination = '{BINDING}' AND source = :cluster"
 
 
 class Bound(NamedTuple):
-    """The database last changed its place at ``moved_ms``, or was found to be a copy at ``copied_ms``.
+    """The database's fingerprint last changed at ``moved_ms``, and its cluster at ``rebound_ms``.
 
     With ``cluster`` 0, which is a test's or has a version below 7, nothing is checked.
     """
 
     cluster: int = 0
     moved_ms: int = 0
-    copied_ms: int = 0
+    rebound_ms: int = 0
 
 
 def ask(send: Sender, request: Request) -> Outcome:
@@ -62,15 +61,15 @@ def cluster_id(send: Sender) -> int:
         raise
 
 
-def place_query(*, sqlite: bool) -> str:
-    """Return a subquery whose value ``place_of`` takes."""
+def fingerprint_query(*, sqlite: bool) -> str:
+    """Return a subquery whose value ``fingerprint_of`` takes."""
     if sqlite:
         return "(SELECT file FROM pragma_database_list WHERE name = 'main')"
     table = "CAST(to_regclass('shadowq_outbox') AS oid)"
     return f"concat(extract(epoch FROM pg_postmaster_start_time()), current_database(), {table})"
 
 
-def place_of(text: str, *, sqlite: bool) -> int:
+def fingerprint_of(text: str, *, sqlite: bool) -> int:
     with contextlib.suppress(OSError):
         text += str(os.stat(text).st_ino) if sqlite else ""
     return int.from_bytes(hashlib.sha256(text.encode()).digest()[:7])
@@ -115,10 +114,10 @@ class Binding:
             self._session.change(statement, cluster=self._bound.cluster)
 
     def _bind(self, cluster: int) -> Bound:
-        """The row's ``position`` and ``batch_stamp`` have the two times. In SQLite, an idle relay writes nothing."""
+        """SQLite has no heartbeats, since an idle relay writes nothing there. So its binding is always free."""
         session, sqlite = self._session, self._session.database.sqlite
-        ((text, now_s),) = session.rows(f"SELECT {place_query(sqlite=sqlite)}, {{now}}")
-        place, now_ms = place_of(text, sqlite=sqlite), round(1000 * now_s)
+        ((text, now_s),) = session.rows(f"SELECT {fingerprint_query(sqlite=sqlite)}, {{now}}")
+        fingerprint, now_ms = fingerprint_of(text, sqlite=sqlite), round(1000 * now_s)
         query = f"""SELECT source, stamp, position, batch_stamp, tried_at FROM shadowq_outbox_streams
             WHERE destination = '{BINDING}'"""
         if not (found := session.rows(query)):
@@ -126,20 +125,22 @@ class Binding:
                 VALUES ('{BINDING}', :cluster, 0, 0) ON CONFLICT (destination) DO NOTHING"""
             session.change(insertion, cluster=cluster)
             return self._bind(cluster)
-        ((former, former_place, moved_ms, copied_ms, heartbeat_s),) = found
-        has_moved = former_place != place
+        ((former, former_fingerprint, moved_ms, rebound_ms, heartbeat_s),) = found
+        has_moved = former_fingerprint != fingerprint
         if former not in (cluster, self._bound.cluster):  # Otherwise this relay's own cluster was replaced.
             self._give_way(0 if has_moved else heartbeat_s, now_s)
-        is_copy = has_moved and former != cluster
-        bound = Bound(cluster, 0, now_ms) if is_copy else Bound(cluster, now_ms if has_moved else moved_ms, copied_ms)
+        kept = Bound(cluster, now_ms if has_moved else moved_ms, rebound_ms)
+        bound = kept if former == cluster else Bound(cluster, 0, now_ms)
         if former == cluster and not has_moved:
             return bound
-        change = f"""UPDATE shadowq_outbox_streams SET source = :new, stamp = :place, position = :moved_ms,
-            batch_stamp = :copied_ms, tried_at = :now_s WHERE {_OWN_ROW} AND stamp = :former_place"""
-        times = {"moved_ms": bound.moved_ms, "copied_ms": bound.copied_ms, "now_s": 0 if sqlite else now_s}
-        if not session.change(change, new=cluster, place=place, cluster=former, former_place=former_place, **times):
+        change = f"""UPDATE shadowq_outbox_streams SET source = :new, stamp = :fingerprint, position = :moved_ms,
+            batch_stamp = :rebound_ms, tried_at = :now_s WHERE {_OWN_ROW} AND stamp = :former_fingerprint"""
+        times = {"moved_ms": bound.moved_ms, "rebound_ms": bound.rebound_ms, "now_s": 0 if sqlite else now_s}
+        if not session.change(
+            change, new=cluster, fingerprint=fingerprint, cluster=former, former_fingerprint=former_fingerprint, **times
+        ):
             return self._bind(cluster)
-        if is_copy:
+        if former != cluster and has_moved:
             session.change(f"DELETE FROM shadowq_outbox_streams WHERE destination NOT IN ('', '{BINDING}')")
             log.warning("%s is a copy of a database that feeds another cluster", session.database.name)
         return bound

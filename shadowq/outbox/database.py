@@ -26,7 +26,7 @@ _host_and_port = re.compile(r"\[?([^:/]+|[0-9A-Fa-f:]+(?=\]))\]?:(\d+)").fullmat
 
 
 class OutboxError(ShadowQError):
-    """The outbox's database cannot be used, or a task's row is not committed."""
+    """The outbox cannot do what a call asks, for example because its database cannot be used."""
 
 
 @dataclass(frozen=True)

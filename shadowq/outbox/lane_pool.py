@@ -20,6 +20,8 @@ LANES_MAX, UNTRIED_LANES_MAX, FAILING_LANES_MAX = 128, 112, 32
 """So many lanes run at once. An untried or a failing one begins only while fewer than its own bound are running."""
 RETRIES_PER_S_MAX: Final = 20
 REST_S_MIN, REST_S_MAX = 0.05, 4.0
+STUCK_FAILURES: Final = 8
+"""After so many failures, a lane has the longest rest, and waits behind those whose trouble may be passing."""
 IDLE_S_MAX: Final = 3_600
 """A lane without work is forgotten after this time."""
 
@@ -31,6 +33,10 @@ class _Slot:
     lane: Lane
     failures: int | None = None
     rests_until_s: float = 0
+
+    @property
+    def is_stuck(self) -> bool:
+        return (self.failures or 0) >= STUCK_FAILURES
 
 
 class LanePool:
@@ -80,7 +86,7 @@ class LanePool:
             self._retry_at_s = now_s + 1 / RETRIES_PER_S_MAX
             due = [slot for slot in self._failing if slot.rests_until_s <= now_s]
             if due and sum(bool(slot.failures) for slot in self._running) < FAILING_LANES_MAX:
-                self._failing.remove(slot := min(due, key=lambda one: (one.failures, one.rests_until_s)))
+                self._failing.remove(slot := min(due, key=lambda one: (one.is_stuck, one.rests_until_s)))
                 self._begin(slot)
 
     def forget_idle(self) -> None:
@@ -108,13 +114,14 @@ class LanePool:
         while not self.is_stopping:
             failures = (slot.failures or 0) + 1
             try:
-                failures *= not slot.lane.step(OVERDUE_S)
+                if slot.lane.step(OVERDUE_S):
+                    failures = 0
             except ShadowQError as error:
                 self._warn(slot.lane.destination, error)
             finally:
                 if slot.failures and not failures:  # The others may have recovered, too.
                     self._retry_at_s = 0
-                rest_s = min(REST_S_MIN * 2 ** min(failures - 1, 16), REST_S_MAX) if failures else 0
+                rest_s = min(REST_S_MIN * 2 ** (min(failures, STUCK_FAILURES) - 1), REST_S_MAX) if failures else 0
                 slot.failures, slot.rests_until_s = failures, time.monotonic() + rest_s
             if failures or self._waiting or not slot.lane.has_work:
                 return

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from itertools import accumulate
 from typing import Final, NamedTuple
 
-from shadowq.outbox.arrivals import NO_END
+from shadowq.outbox.arrivals import POSITION_MAX
 from shadowq.outbox.binding import Binding, log
 from shadowq.outbox.database import OutboxError
 from shadowq.outbox.schema import HELD
@@ -34,11 +34,11 @@ from shadowq.protocol.relaying import (
 )
 
 INQUIRY_REST_S: Final = 30.0
-"""After an inquiry has failed, ready rows have the lane to themselves for so long."""
+"""After an inquiry has failed, a lane makes no other for so long, so that its other rows go on."""
 FOR_ANOTHER_CLUSTER: Final = "it was submitted to another cluster, and one database feeds one cluster"
-OF_THE_ORIGINAL: Final = "it was copied from a database that feeds another cluster"
-MAY_BE_SENT: Final = "it may have been sent before: "
-BOTH_WENT_BACK: Final = f"{MAY_BE_SENT}its queue was restored or created again, and so perhaps was the database"
+OF_FORMER_CLUSTER: Final = "it was inserted while this database, or the one that it is a copy of, fed another cluster"
+NO_HISTORY: Final = "it may have been sent before, and its queue's history does not reach back to its insert"
+BOTH_WENT_BACK: Final = "it may have been sent before its queue was restored or created again"
 
 
 class _Key(NamedTuple):
@@ -56,13 +56,16 @@ class _Key(NamedTuple):
 
 @dataclass
 class _Walk:
-    """It takes the rows that were due at ``until_s``, and come before the position ``bound``."""
+    """One pass over the rows that are set aside. It takes those that were due at ``until_s``, ``before`` a position.
+
+    The history is being searched for the rows in ``asked``, from ``resume`` on. It lacks those in ``absent``.
+    """
 
     until_s: float
-    bound: int
+    before: int
     cursor: tuple[bytes, int] = (b"", 0)
     has_moved_rows: bool = False
-    locked: set[str] = field(default_factory=set)
+    skipped: set[str] = field(default_factory=set)
     asked: dict[str, _Key] = field(default_factory=dict)
     resume: tuple[str, int] = ("", 0)
     absent: set[str] = field(default_factory=set)
@@ -75,9 +78,9 @@ class Lane:
         self._session, self._binding, self.destination = session, binding, destination
         self._stream, self._fifo = Stream(session, binding, destination), destination.endswith(".fifo")
         self._offers: deque[tuple[int, int]] = deque()
-        self._start, self._end = NO_END, 0
+        self._start, self._end = POSITION_MAX, 0
         self._walk: _Walk | None = None
-        self._walks_next, self._walk_at_s, self._doubt = False, 0.0, Doubt()
+        self._walks_next, self._inquires_at_s, self._doubt = False, 0.0, Doubt()
         self.wants_walk = self.may_be_open = self.is_full = False
 
     def offer(self, first: int, last: int) -> None:
@@ -120,6 +123,7 @@ class Lane:
             ORDER BY destination, position"""
         found = self._keys(which, BATCH_ROWS_MAX, start=self._start)
         keys = [key for key in found if key.position <= self._end]
+        self._start = keys[0].position if keys else self._start
         if keys and (self._hold(keys) or self._set_aside(filter(self._is_in_doubt, keys))):
             self.wants_walk = True
             return True
@@ -151,10 +155,8 @@ class Lane:
 
     def _walk_on(self) -> bool:
         if (walk := self._walk) is None:
-            self.wants_walk, bound = False, min(self._start, self._end + 1)
-            if time.monotonic() < self._walk_at_s:  # A later sweep asks again.
-                return True
-            walk = self._walk = _Walk(self._session.rows("SELECT {now}")[0][0], bound)
+            self.wants_walk, before = False, min(self._start, self._end + 1)
+            walk = self._walk = _Walk(self._session.rows("SELECT {now}")[0][0], before)
         if walk.asked:
             return self._inquire(walk)
         if not (due := self._due(walk)) or self._hold(due):
@@ -167,7 +169,7 @@ class Lane:
         ids = _batch_of(batch)
         query = "SELECT CAST(id AS text) FROM shadowq_outbox WHERE {has_id} {skip_locked}"
         if locked := {*ids} - {row_id for (row_id,) in self._session.rows(query, ids=json.dumps(ids))}:
-            walk.locked |= locked  # Somebody is repairing them.
+            walk.skipped |= locked  # Somebody is repairing them.
             return True
         outcome = self._stream.send(ids)
         walk.has_moved_rows |= bool(outcome and outcome.stored)
@@ -180,7 +182,7 @@ class Lane:
         page = self._keys(which, INQUIRY_ROWS_MAX, group=walk.cursor[0], start=walk.cursor[1])
         due, blocked = list[_Key](), None
         for key in page:
-            is_due = (key.retry_at or 0) <= walk.until_s and key.position < walk.bound and key.id not in walk.locked
+            is_due = (key.retry_at or 0) <= walk.until_s and key.position < walk.before and key.id not in walk.skipped
             if is_due and key.group != blocked:
                 due.append(key)
             elif self._fifo:
@@ -188,7 +190,7 @@ class Lane:
         if due:
             walk.cursor = due[0].group, due[0].position
         elif len(page) == INQUIRY_ROWS_MAX:
-            walk.cursor = page[-1].group, NO_END if self._fifo else page[-1].position + 1
+            walk.cursor = page[-1].group, POSITION_MAX if self._fifo else page[-1].position + 1
         else:
             self._walk, self.wants_walk = None, self.wants_walk or walk.has_moved_rows
         return due
@@ -196,7 +198,9 @@ class Lane:
     # --- rows that may have been sent before -----------------------------------------------------------------------
 
     def _is_in_doubt(self, key: _Key) -> bool:
-        return key.created_ms <= self._doubt.sent_ms and key.released_ms < self._doubt.noted_ms
+        doubt = self._doubt
+        last_ms = doubt.noted_ms if doubt.replaces else doubt.sent_ms
+        return self._stream.has_begun and key.created_ms <= last_ms and key.released_ms < doubt.noted_ms
 
     def _hold(self, keys: list[_Key]) -> bool:
         """Hold those rows about which no history can tell. Return whether there are any."""
@@ -211,8 +215,8 @@ class Lane:
         for key in keys if bound.cluster else ():
             if key.cluster not in ("", str(bound.cluster)):
                 reason = FOR_ANOTHER_CLUSTER
-            elif not key.cluster and max(key.created_ms, key.released_ms) < bound.copied_ms:
-                reason = OF_THE_ORIGINAL
+            elif not key.cluster and max(key.created_ms, key.released_ms) < bound.rebound_ms:
+                reason = OF_FORMER_CLUSTER
             elif key.created_ms < self._doubt.unknown_ms and key.released_ms < self._doubt.noted_ms:
                 reason = BOTH_WENT_BACK
             else:
@@ -230,21 +234,27 @@ class Lane:
         )
 
     def _inquire(self, walk: _Walk) -> bool:
+        """The rows after the doubt's ``sent_ms`` go on whenever the history cannot tell."""
         rows = [(key.id, key.group.decode(errors="replace"), key.created_ms) for key in walk.asked.values()]
-        now_ms, cluster = round(1000 * self._session.rows("SELECT {now}")[0][0]), self._binding.bound().cluster
+        new = {key.id for key in walk.asked.values() if key.created_ms > self._doubt.sent_ms}
+        now_ms, cluster = self._session.now_ms(), self._binding.bound().cluster
+        is_resting, outcome = time.monotonic() < self._inquires_at_s, Outcome(absent=list(new))
         try:
-            outcome = self._binding.ask(Inquiry(self.destination, cluster, now_ms, rows, walk.resume))
+            if not is_resting:
+                outcome = self._binding.ask(Inquiry(self.destination, cluster, now_ms, rows, walk.resume))
         except ShadowQError as error:
-            record_error(self._session, list(walk.asked)[:BATCH_ROWS_MAX], str(error))
-            self._walk, self._walk_at_s = None, time.monotonic() + INQUIRY_REST_S
             log.warning("the old rows for %s cannot be checked now: %s", self.destination, error)
+            record_error(self._session, [one for one in walk.asked if one not in new][:BATCH_ROWS_MAX], str(error))
+            self._inquires_at_s = time.monotonic() + INQUIRY_REST_S
             return True
+        skipped = walk.asked.keys() - new if is_resting else set()
         delete_rows(self._session, walk.asked.keys() & outcome.stored)
-        for reason in set(outcome.refused.values()):
-            self._mark_held([one for one in walk.asked if outcome.refused.get(one) == reason], MAY_BE_SENT + reason)
-        answered = {*outcome.stored, *outcome.refused, *outcome.absent}
+        if unknown := (walk.asked.keys() - new) & {*outcome.unknown}:
+            self._mark_held(unknown, NO_HISTORY)
+        answered = {*outcome.stored, *outcome.absent, *outcome.unknown, *skipped}
         walk.asked = {row_id: key for row_id, key in walk.asked.items() if row_id not in answered}
-        walk.absent, walk.resume = walk.absent.union(outcome.absent), outcome.resume
+        walk.absent, walk.resume = walk.absent.union(outcome.absent, new & answered), outcome.resume
+        walk.skipped |= skipped
         walk.has_moved_rows |= bool(outcome.stored)
         return True
 

@@ -14,13 +14,15 @@ from shadowq.outbox.session import Session
 from shadowq.outbox.streams import add_stream, new_stamp
 
 LEASE: Final = ""
-BUSY: Final = -1
+BUSY, SWEEPING = -1, -2
+"""The second announces a sweep that may keep the holder from renewing the lease."""
 LEASE_S: Final = 3.0
 OVERDUE_S: Final = 2.0
 """A row or an open batch that has waited for so long may have been abandoned."""
+assert OVERDUE_S < LEASE_S < 2 * HEARTBEAT_S < ABANDONED_S
 
 _STANDING: Final = f"""SELECT source, position = {BUSY}, source IN (0, :me) OR abs({{now}} - tried_at) >= {ABANDONED_S}
-    OR abs({{now}} - tried_at) >= {LEASE_S} AND (position = {BUSY} OR coalesce((
+    OR abs({{now}} - tried_at) >= {LEASE_S} AND position <> {SWEEPING} AND (position = {BUSY} OR coalesce((
         SELECT abs({{now}} - created) >= {OVERDUE_S} FROM shadowq_outbox AS waiting
         WHERE waiting.position > lease.position ORDER BY position LIMIT 1), false))
     FROM shadowq_outbox_streams AS lease WHERE destination = '{LEASE}'"""

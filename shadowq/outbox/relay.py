@@ -20,7 +20,7 @@ from shadowq.outbox.binding import Binding, Sender, log
 from shadowq.outbox.database import SILENCE_S, Database, OutboxError
 from shadowq.outbox.lane_pool import LanePool
 from shadowq.outbox.lanes import Lane
-from shadowq.outbox.lease import BUSY, OVERDUE_S, Lease
+from shadowq.outbox.lease import BUSY, OVERDUE_S, SWEEPING, Lease
 from shadowq.outbox.schema import HELD
 from shadowq.outbox.session import LockedError, Session
 from shadowq.outbox.sleep import Sleep
@@ -35,7 +35,9 @@ POLL_S_MIN, POLL_S_MAX, ASLEEP_POLL_S_MAX, POLL_SHARE = 0.005, 0.1, 1.0, 0.1
 SLEEP_AFTER_S: Final = 0.2
 LOOK_REST_FACTOR, SWEEP_REST_FACTOR = 10, 50
 """After a look that has found nothing, or a sweep, the next one waits for this many times as long as it took."""
-SWEEP_S_MAX: Final = 60.0
+REST_S_MAX: Final = 60.0
+NAP_S, SHARED_NAP_S = 0.05, 0.01
+"""The leader waits in steps of this length, or of the second while other threads need the connection."""
 PATIENCE_S_MAX: Final = 600
 """Each time that a sweep fails by its deadline, the next one gets twice the time, up to this."""
 STANDBY_S: Final = 30.0
@@ -67,7 +69,7 @@ class Relay:
         self.binding = Binding(self.session, send, for_test=for_test)
         self.lease = Lease(self.session, self.binding)
         self.stopping = threading.Event()
-        self.sweep_patience_s: float = SILENCE_S
+        self.sweep_took_s = 0.0
         self._errand: threading.Thread | None = None
         self._has_resent = False
         self._greet_at_s = self._resend_at_s = self._reconnect_at_s = 0.0
@@ -107,9 +109,9 @@ class Relay:
         standing, now_s = self.lease.standing(), time.monotonic()
         has_resent, self._has_resent = self._has_resent, False
         if (standing.is_free or has_resent) and not self.binding.is_refused:
-            place = check_tables(self.session)
+            fingerprint = check_tables(self.session)
             if self.lease.take(standing.holder):
-                self._lead(place)
+                self._lead(fingerprint)
         elif not self.binding.is_known and now_s >= self._greet_at_s:
             self._greet_at_s = now_s + REPORT_S / 2
             self.run_errand(self.binding.bound)
@@ -123,11 +125,11 @@ class Relay:
         stream = Stream(self.session, self.binding, destination)
         self._has_resent = stream.is_open() and stream.resend(OVERDUE_S) is not None
 
-    def _lead(self, place: int) -> None:
-        """To end the connection also ends its sleep."""
+    def _lead(self, fingerprint: int) -> None:
+        """Lead for one term. Disconnecting afterwards releases the lock of its sleep."""
         pool = LanePool(partial(Lane, self.session, self.binding), self.warn)
         try:
-            _Leader(self, pool, place).run()
+            _Leader(self, pool, fingerprint).run()
             pool.stop(TICK_S)
             self.lease.release()
         finally:
@@ -162,12 +164,12 @@ class Relay:
 class _Leader:
     """One term of a relay as the leader. It ends with its connection, since the next may find another database."""
 
-    def __init__(self, relay: Relay, pool: LanePool, place: int) -> None:
-        self._relay, self._session, self._pool, self._place = relay, relay.session, pool, place
+    def __init__(self, relay: Relay, pool: LanePool, fingerprint: int) -> None:
+        self._relay, self._session, self._pool, self._fingerprint = relay, relay.session, pool, fingerprint
         self._generation = relay.session.generation
         self._arrivals, self._sleep = Arrivals(relay.session), Sleep(relay.session)
         self._found_s = self._walked_s = time.monotonic()
-        self._look_at_s = self._renew_at_s = self._report_at_s = self._swept_s = self._sweep_took_s = 0.0
+        self._look_at_s = self._renew_at_s = self._report_at_s = self._swept_s = 0.0
         self._aside: dict[str, SetAside] = {}
 
     def run(self) -> None:
@@ -200,14 +202,14 @@ class _Leader:
             self._found_s = began_s
         now_s = time.monotonic()
         idle_s, most_s = now_s - self._found_s, ASLEEP_POLL_S_MAX if self._sleep.is_asleep else POLL_S_MAX
-        rest_s = 0 if found else min(LOOK_REST_FACTOR * (now_s - began_s), SWEEP_S_MAX)
+        rest_s = 0 if found else min(LOOK_REST_FACTOR * (now_s - began_s), REST_S_MAX)
         pause_s = max(POLL_S_MIN, min(POLL_SHARE * idle_s, most_s), rest_s)
         self._look_at_s = 0 if idle_s >= SLEEP_AFTER_S and self._sleep.begin() else now_s + pause_s
 
     def _pause(self) -> None:
         """To wait for a notification takes the connection, so that must not hold up other threads."""
         is_shared = self._pool.is_running or self._relay.has_errand
-        pause_s = min(max(self._look_at_s - time.monotonic(), 0), 2 * POLL_S_MIN if is_shared else POLL_S_MAX / 2)
+        pause_s = min(max(self._look_at_s - time.monotonic(), 0), SHARED_NAP_S if is_shared else NAP_S)
         if is_shared or not self._sleep.is_asleep:
             self._relay.stopping.wait(pause_s)
         if self._sleep.is_asleep and self._session.is_notified(0 if is_shared else pause_s):
@@ -216,20 +218,22 @@ class _Leader:
     def _sweep_rest_s(self) -> float:
         """Only a sweep notices that a refused row is due."""
         wanted_s = min(self._swept_s - self._found_s, REPORT_S / 2 if self._report.refused else REPORT_S)
-        return min(max(wanted_s, TICK_S, SWEEP_REST_FACTOR * self._sweep_took_s), SWEEP_S_MAX)
+        return min(max(wanted_s, TICK_S, SWEEP_REST_FACTOR * self._relay.sweep_took_s), REST_S_MAX)
 
     def _sweep(self) -> None:
         relay, session, began_s = self._relay, self._session, time.monotonic()
-        if check_tables(session) != self._place:
-            raise OutboxError(f"outbox {session.database.name}: it was replaced")
-        session.patience_s = relay.sweep_patience_s
+        if check_tables(session) != self._fingerprint:
+            raise OutboxError(f"outbox {session.database.name}: it was restored or restarted, so the relay begins anew")
+        if relay.sweep_took_s > TICK_S:
+            relay.lease.renew(SWEEPING)
         try:
-            ready, aside, overdue = self._arrivals.sweep(), set_aside(session), open_batches(session, OVERDUE_S)
-            self._report = report_of(session, aside)
+            with session.patient(min(max(2 * relay.sweep_took_s, SILENCE_S), PATIENCE_S_MAX)):
+                began_s = time.monotonic()
+                ready, aside, overdue = self._arrivals.sweep(), set_aside(session), open_batches(session, OVERDUE_S)
+                self._report = report_of(session, aside)
         finally:
-            self._swept_s, session.patience_s = time.monotonic(), SILENCE_S
-            self._sweep_took_s = self._swept_s - began_s
-            relay.sweep_patience_s = min(max(2 * self._sweep_took_s, SILENCE_S), PATIENCE_S_MAX)
+            self._swept_s = time.monotonic()
+            relay.sweep_took_s = self._swept_s - began_s
         if began_s - self._walked_s >= RETRY_S_MAX:
             self._walked_s, self._aside = began_s, {}
             self._pool.forget_idle()
@@ -269,7 +273,7 @@ def relay_now(database: Database, send: Sender, *, for_test: bool = False) -> bo
 
 
 def _send_all(lane: Lane) -> None:
-    """A relay in the background may win a step, or have locked its rows to delete them. A walk comes last, too."""
+    """It runs twice, since the first pass may set rows aside. It retries while another relay locks them."""
     until_s = time.monotonic() + LOCKED_S_MAX
     for _ in range(2):
         lane.wants_walk = True

@@ -1,4 +1,13 @@
-"""The outbox's tables. ``shadowq_outbox`` is a public interface (docs/outbox.md), and the other is the relays'."""
+"""The outbox's tables. ``shadowq_outbox`` is a public interface (docs/outbox.md), and the other is the relays'.
+
+``shadowq_outbox_streams`` has four kinds of rows. Only the first has a ``destination`` that a queue could have.
+
+                    source          position       stamp          batch_stamp     tried_at
+    a stream        its id          rows so far    last batch's   open batch's    last attempt     streams.py
+    "#doubt NAME"   replaces        sent_ms        noted_ms       unknown_ms                       streams.py
+    "" (the lease)  holder          rows seen      outbox's id                    heartbeat        lease.py
+    "#cluster"      cluster's id    moved_ms       fingerprint    rebound_ms      heartbeat        binding.py
+"""
 
 from typing import Final
 

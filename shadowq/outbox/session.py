@@ -1,8 +1,8 @@
 """A connection to an outbox's database that the application does not notice.
 
-Invariants: each statement is a transaction by itself, and takes one round trip. So a frozen process holds no lock, and
-PgBouncer's transaction mode works. A statement runs as READ COMMITTED, gives way to the locks of others, and has a
-deadline on both sides of the connection.
+Invariants: each statement is a transaction by itself, and takes one round trip. So a frozen process locks no row or
+table, and PgBouncer's transaction mode works. A statement runs as READ COMMITTED, gives way to the locks of others,
+and has a deadline on both sides of the connection.
 
 A healthy outbox is empty whenever PostgreSQL analyzes it, so its statistics mislead. Therefore scans of whole tables
 and sorts are turned off, and each statement is written so that only one index fits it.
@@ -38,6 +38,10 @@ _is_missing = re.compile(r"no such table|relation .* does not exist").match
 
 class LockedError(OutboxError):
     """Somebody else holds a lock that the statement needs."""
+
+
+class MissingTableError(OutboxError):
+    """The outbox's tables were not created, or are not on the search path."""
 
 
 class EncodingError(OutboxError):
@@ -92,7 +96,8 @@ class Session:
     ``generation`` rises when the connection is lost or given up, since the next may lead to another database.
     """
 
-    def __init__(self, database: Database, patience_s: float = SILENCE_S) -> None:
+    def __init__(self, database: Database, patience_s: float = SILENCE_S, lock_wait_ms: int = LOCK_WAIT_MS) -> None:
+        self._lock_wait_ms = lock_wait_ms
         self.database, self.patience_s, self.generation = database, patience_s, 0
         self._lock = threading.RLock()
         self._opened = contextlib.ExitStack()
@@ -109,6 +114,20 @@ class Session:
         with self._executed(statement, parameters) as cursor:
             return list(cursor.fetchall())
 
+    def now_ms(self) -> int:
+        """Return the database's time."""
+        return round(1000 * float(self.rows("SELECT {now}")[0][0]))
+
+    @contextlib.contextmanager
+    def patient(self, patience_s: float) -> Iterator[None]:
+        """Give this thread's statements another deadline. Those of other threads wait meanwhile."""
+        with self._lock:
+            usual_s, self.patience_s = self.patience_s, patience_s
+            try:
+                yield
+            finally:
+                self.patience_s = usual_s
+
     def change(self, statement: str, **parameters: object) -> int:
         """Return how many rows it has changed."""
         with self._executed(statement, parameters) as cursor:
@@ -118,8 +137,8 @@ class Session:
     def _executed(self, statement: str, parameters: dict[str, object]) -> Iterator[Any]:
         statement, sqlite = statement.format_map(self._words), self.database.sqlite
         if self._is_own_postgresql:
-            timeouts = f"lock_timeout = {LOCK_WAIT_MS};SET LOCAL statement_timeout = {round(1000 * self.patience_s)}"
-            statement = f"{_SETTINGS}SET LOCAL {timeouts};{statement}"
+            timeout = f"SET LOCAL statement_timeout = {round(1000 * self.patience_s)};"
+            statement = f"{_SETTINGS}{timeout}SET LOCAL lock_timeout = {self._lock_wait_ms};{statement}"
         with self._connected() as connection:
             commits, is_psycopg_3 = sqlite and not connection.in_transaction, hasattr(connection, "pgconn")
             psycopg: Any = sys.modules.get("psycopg")
@@ -161,9 +180,11 @@ class Session:
             kind = EncodingError
         else:
             self.disconnect()
+        if _is_missing(cause):
+            cause, kind = f"{cause}. {CREATE_TABLES}", MissingTableError
         if time.monotonic() > self._deadline.at_s:
             cause = f"it has not answered for {self.patience_s:.0f} s"
-        return kind(f"outbox {self.database.name}: {cause}" + f". {CREATE_TABLES}" * bool(_is_missing(cause)))
+        return kind(f"outbox {self.database.name}: {cause}")
 
     def _connect(self) -> None:
         self._connection = self._opened.enter_context(self.database.connect())

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from shadowq.outbox.binding import Binding, log
 from shadowq.outbox.session import EncodingError, Session
+from shadowq.protocol.commands import NO_END
 from shadowq.protocol.errors import ProtocolError, ShadowQError
 from shadowq.protocol.relaying import BATCH_ROWS_MAX, CLUSTER, RELEASED, Batch, Outcome, Row
 from shadowq.v1 import ERROR_BYTES_MAX
@@ -29,14 +30,15 @@ UNREADABLE: Final = "The row has bytes that are not valid in the database's enco
 
 _AT: Final = "{address} = :address AND stamp = :after_stamp"
 """An old snapshot keeps each former version of a stream's row, and a lookup by its key would walk over them all."""
-_IS_OPEN: Final = f"{_AT} AND batch_stamp = :stamp"
-_STATE: Final = "CAST({address} AS text), source, position, stamp, batch, batch_stamp"
+_IS_OPEN: Final = "destination = :destination AND batch_stamp = :stamp"
+_STATE: Final = "destination, CAST({address} AS text), source, position, stamp, batch, batch_stamp"
 
 
 class Doubt(NamedTuple):
-    """Of the rows up to ``sent_ms``, the history must tell. Those up to ``unknown_ms`` are held without asking.
+    """The queue may have had the rows that were inserted up to ``sent_ms``. Nobody can tell of those to ``unknown_ms``.
 
-    An operator's release counts if it is newer than ``noted_ms``. The stream's source ``replaces`` this one.
+    If the stream's source ``replaces`` another, a copy of the database may yet send any row up to ``noted_ms``.
+    An operator's release of a row counts if it is newer than that.
     """
 
     sent_ms: int = 0
@@ -46,6 +48,7 @@ class Doubt(NamedTuple):
 
 
 class _State(NamedTuple):
+    destination: str
     address: str
     source: int
     position: int
@@ -92,7 +95,7 @@ class Stream:
         self.doubt = Doubt()
 
     def is_open(self) -> bool:
-        """Return whether a batch is open. ``doubt`` is then up to date, or else the next batch will not open."""
+        """Return whether a batch is open. If ``doubt`` is stale, so is the stamp, and ``send`` sends nothing."""
         session, name = self._session, self._destination
         while self._state is None:
             for found in session.rows(f"SELECT {_STATE} FROM shadowq_outbox_streams WHERE destination = :n", n=name):
@@ -102,6 +105,11 @@ class Stream:
             if self._state is None:
                 add_stream(session, name)
         return self._state.ids is not None
+
+    @property
+    def has_begun(self) -> bool:
+        """Until its first batch has closed, a source stores no row, and its doubt is not complete."""
+        return self._state is not None and self._state.position > 0
 
     def send(self, ids: list[str]) -> Outcome | None:
         """Send these rows as the next batch, unless another relay has opened one since ``is_open``."""
@@ -194,9 +202,12 @@ class Stream:
         self._note_doubt(state, outcome)
         gap = ", gap = :lacks, gap_at = {now}" if outcome.lacks else ""
         closing = f"""UPDATE shadowq_outbox_streams SET source = :source, position = :position, stamp = batch_stamp,
-            batch = NULL, batch_stamp = NULL {gap} WHERE {_IS_OPEN} RETURNING {_STATE}"""
+            batch = NULL, batch_stamp = NULL {gap} WHERE"""
         start = {"source": new_stamp(), "position": 0} if outcome.diverged else {"position": position}
-        for closed in self._session.rows(closing, **state._asdict() | start, lacks=outcome.lacks):
+        values = state._asdict() | start | {"lacks": outcome.lacks}
+        found = self._session.rows(f"{closing} {_AT} AND batch_stamp = :stamp RETURNING {_STATE}", **values)
+        # Another relay's resend gives the row a new address.
+        for closed in found or self._session.rows(f"{closing} {_IS_OPEN} RETURNING {_STATE}", **values):
             self._state = _State(*closed) if state.position and not outcome.diverged else None
             if outcome.lacks:
                 text = "%s was restored or created again: it may lack up to %d sent messages"
@@ -215,10 +226,10 @@ class Stream:
             unknown_ms = max(doubt.unknown_ms, bound.moved_ms if outcome.lacks else 0)
             doubt = doubt._replace(unknown_ms=unknown_ms, replaces=0 if outcome.lacks else state.source)
         elif not state.position:
-            newest_ms = outcome.newest_ms or (2**62 if doubt.replaces else 0)
+            newest_ms = outcome.newest_ms or (NO_END if doubt.replaces else 0)
             doubt = doubt._replace(sent_ms=max(doubt.sent_ms, newest_ms))
         if doubt != self.doubt and bound.cluster:
-            now_ms = round(1000 * self._session.rows("SELECT {now}")[0][0])
+            now_ms = self._session.now_ms()
             note = f"""INSERT INTO shadowq_outbox_streams (destination, position, batch_stamp, stamp, source)
                 SELECT :name, :sent_ms, :unknown_ms, :noted_ms, :replaces FROM shadowq_outbox_streams WHERE {_IS_OPEN}
                 ON CONFLICT (destination) DO UPDATE SET position = excluded.position, stamp = excluded.stamp,

@@ -5,12 +5,13 @@ import re
 from typing import Final, NamedTuple
 
 from shadowq.outbox import schema
-from shadowq.outbox.binding import place_of, place_query
+from shadowq.outbox.binding import fingerprint_of, fingerprint_query
 from shadowq.outbox.database import OutboxError
 from shadowq.outbox.session import CREATE_TABLES, Session
 from shadowq.protocol.relaying import GAPS_MAX, Report
 
 GAP_REPORTED_S: Final = 86_400
+NAME_CHARACTERS_MAX: Final = 64
 
 
 class ReadOnlyError(OutboxError):
@@ -27,9 +28,10 @@ class SetAside(NamedTuple):
 
 
 def check_tables(session: Session) -> int:
-    """Return the database's place (binding.py). Raise OutboxError unless a relay may write. It causes no error there.
+    """Return the database's fingerprint (binding.py). Raise OutboxError unless a relay may write.
 
-    pg_restore makes the keys last, and fails if a relay has added a row before.
+    The query cannot fail on a standby, or without the tables. pg_restore makes the keys last, and fails if a
+    relay has added a row before.
     """
     sqlite, name = session.database.sqlite, session.database.name
     if sqlite:
@@ -38,14 +40,14 @@ def check_tables(session: Session) -> int:
         tables = ", ".join(f"to_regclass('{one}')" for one in schema.TABLES)
         facts = f"""current_setting('transaction_read_only') = 'on',
             (SELECT count(*) FROM pg_index WHERE indisvalid AND indrelid IN ({tables}))"""
-    ((is_read_only, indexes, place),) = session.rows(f"SELECT {facts}, {place_query(sqlite=sqlite)}")
+    ((is_read_only, indexes, fingerprint),) = session.rows(f"SELECT {facts}, {fingerprint_query(sqlite=sqlite)}")
     if is_read_only:
         raise ReadOnlyError(f"outbox {name}: it is a standby or read-only, so it is not relayed")
     if indexes < schema.INDEXES:
         raise OutboxError(
             f"outbox {name}: its tables or their indexes are missing, or not restored yet. {CREATE_TABLES}"
         )
-    return place_of(place, sqlite=sqlite)
+    return fingerprint_of(fingerprint, sqlite=sqlite)
 
 
 def set_aside(session: Session) -> dict[str, SetAside]:
@@ -64,6 +66,6 @@ def report_of(session: Session, aside: dict[str, SetAside] | None = None) -> Rep
         {"NULL" if database.sqlite else "current_database()"}""")
     query = f"SELECT gap_at, destination, gap FROM shadowq_outbox_streams WHERE gap_at > {{now}} - {GAP_REPORTED_S}"
     gaps = {destination: gap for _, destination, gap in sorted(session.rows(query), reverse=True)[:GAPS_MAX]}
-    label = re.sub(r"[^\w.-]", "-", name or os.path.basename(database.name), flags=re.ASCII)[:64]
+    label = re.sub(r"[^\w.-]", "-", name or os.path.basename(database.name), flags=re.ASCII)[:NAME_CHARACTERS_MAX]
     errors, held = sum(one.errors for one in counts), sum(one.held for one in counts)
     return Report(f"{label}-{(identity or 0) % 16**6:06x}", max(oldest_s or 0, 0), max(errors - held, 0), gaps, held)

@@ -92,7 +92,10 @@ class Search(Value, frozen=True):
 
 
 class Searched(Value, frozen=True):
-    """``seqs`` are newest first. The search goes on at ``up_to_seq`` unless that is 0. See LogPage for the horizon."""
+    """``seqs`` are newest first. The search goes on at ``up_to_seq`` unless that is 0. See LogPage for the horizon.
+
+    For a search for ``messages``, ``seqs`` has the places of those that were found, in any order.
+    """
 
     seqs: list[int]
     up_to_seq: int

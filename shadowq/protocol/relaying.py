@@ -109,7 +109,7 @@ class Outcome(msgspec.Struct):
     ``waits_for`` says why, if the queue is the cause. ``diverged`` means that the stream needs a new source, since the
     queue or the database has gone back in time. The queue then ``lacks`` up to so many rows that it had stored.
     ``cluster`` is the id of the cluster that answers, or 0 before version 7. After a source's first batch, no row
-    that the queue has had is newer than ``newest_ms``. An inquiry's rows are ``stored``, ``absent`` or ``refused``.
+    that the queue has had is newer than ``newest_ms``. An inquiry's rows are ``stored``, ``absent`` or ``unknown``.
     """
 
     stored: list[str] = []
@@ -120,6 +120,7 @@ class Outcome(msgspec.Struct):
     cluster: int = 0
     newest_ms: int = 0
     absent: list[str] = []
+    unknown: list[str] = []
     resume: tuple[str, int] = ("", 0)
 
 
@@ -185,7 +186,7 @@ def _attributes_of(row: Row) -> list[Attribute]:
     try:
         check_json_bounds(data := row.attributes.encode())
         for name, raw in _decode_object(data).items():
-            if name in (CLUSTER, RELEASED):
+            if name in (CLUSTER, RELEASED):  # A relay of 0.6 passes them on.
                 continue
             given = _decode_value(raw)
             if not isinstance(given, Typed):

@@ -5,6 +5,9 @@ The cost is the number of pages that the relay's statements touch, so it does no
 
 import contextlib
 import threading
+from functools import partial
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import psycopg
 import pytest
@@ -13,6 +16,7 @@ from shadowq.outbox import lane_pool
 from shadowq.outbox.arrivals import Arrivals
 from shadowq.outbox.binding import Binding
 from shadowq.outbox.lanes import Lane
+from shadowq.outbox.lease import BUSY, SWEEPING, Lease
 from shadowq.outbox.relay import relaying
 from shadowq.outbox.session import Session
 from shadowq.protocol.errors import ShadowQError
@@ -173,3 +177,39 @@ def test_destinations_that_hang_leave_threads_for_the_others(pg, server, monkeyp
             assert len(hanging) == 6
         finally:
             ended.set()
+
+
+def test_a_destination_that_has_long_been_stuck_gets_its_turns_among_newer_ones(monkeypatch):
+    def step(name, _):
+        tried.append(name)
+        return False
+
+    def run(seconds):
+        for _ in range(seconds * lane_pool.RETRIES_PER_S_MAX):
+            now_s[0] += 1.001 / lane_pool.RETRIES_PER_S_MAX
+            pool.dispatch()
+
+    def inline_thread(target, args, **_):
+        return SimpleNamespace(start=partial(target, *args), is_alive=bool)
+
+    now_s, tried = [0.0], []
+    monkeypatch.setattr(lane_pool, "time", SimpleNamespace(monotonic=lambda: now_s[0]))
+    monkeypatch.setattr(lane_pool, "threading", SimpleNamespace(Thread=inline_thread))
+    pool = lane_pool.LanePool(lambda name: Mock(step=partial(step, name)), Mock())
+    pool.wake("old", 1, 1)
+    run(600)
+    for number in range(100):
+        pool.wake(str(number), 1, 1)
+    tried.clear()
+    run(60)
+    assert tried.count("old") >= 3
+
+
+def test_a_leader_whose_sweeps_are_slow_keeps_its_lease(pg):
+    with pg.session() as session:
+        leader, other = (Lease(session, Binding(session, Mock())) for _ in range(2))
+        assert leader.take(0)
+        for position, is_free in (BUSY, True), (SWEEPING, False):
+            leader.renew(position)
+            pg.sql("UPDATE shadowq_outbox_streams SET tried_at = tried_at - 10")
+            assert other.standing().is_free == is_free

@@ -106,6 +106,35 @@ def test_a_publish_and_rows_that_were_duplicates_are_recognised(db, server):
     assert db.waiting() == []
 
 
+def test_the_search_ends_when_all_rows_are_found_in_a_longer_history(db, server):
+    begun(db, server, "q")
+    sqs = server.aws("sqs")
+    for _ in range(80):
+        sqs.send_message(QueueUrl="q", MessageBody="direct")
+    db.send("q", "comes back")
+    snapshot(db)
+    db.relay(server)
+    db.send("q", "later")
+    db.relay(server)
+    restore(db)
+    db.relay(server)
+    assert (server.bodies("q").count("comes back"), db.waiting()) == (1, [])
+
+
+def test_a_second_restore_reports_no_gap_in_a_queue_with_idle_shards(db, server):
+    begun(db, server, "q.fifo", **sharded(3))
+    db.send("q.fifo", "a", group="first")
+    db.relay(server)
+    snapshot(db)
+    for body in "xyz":
+        db.send("q.fifo", body, group="first")
+        db.relay(server)
+        with db.session() as session:
+            assert report_of(session).gaps == {}
+        restore(db)
+    assert server.bodies("q.fifo") == ["first", *"axyz"]
+
+
 def test_a_status_stands_in_for_the_history(db, server):
     begun(db, server, "q", StatusRetentionSeconds=str(7 * DAY_S), HistorySeconds="0")
     db.send("q", "comes back")
@@ -135,7 +164,8 @@ def test_other_rows_are_held_for_an_operator_and_hold_up_only_their_groups(db, s
     if why == "it has expired":
         server._run(server._server.clusters.advance(1000 * 3600))
     restore(db)
-    db.relay(server)
+    if why == "the queue is new":  # Nothing tells the old rows from those that were inserted since the restore.
+        db.relay(server)
     db.send("q.fifo", "behind them", group="old")
     db.send("q.fifo", "new", group="new")
     db.relay(server)
@@ -192,14 +222,19 @@ def test_new_rows_go_on_while_the_history_cannot_be_read(db, server, monkeypatch
 
 
 def test_two_copies_that_feed_one_cluster_share_out_their_backlog(production, server, tmp_path, monkeypatch):
-    """The original has sent the first row when the copy begins, and goes on long after the copy has sent the others."""
+    """Both have noticed each other before the copy sends the rest. The original goes on only long after that."""
     begun(production, server, "q")
-    production.send("q", "a", "b", "c")
+    for body in "abc":
+        production.send("q", body)
+        time.sleep(0.003)
     copy = copy_of(production, tmp_path / "copy.db")
-    with monkeypatch.context() as patches, production.session() as session:
+    with monkeypatch.context() as patches:
         patches.setattr(lanes, "BATCH_ROWS_MAX", 1)
-        send_batch(session, server._sender, server._sender, "q")
+        for one in (production, copy, copy, production, production):
+            with one.session() as session:
+                send_batch(session, server._sender, server._sender, "q")
     found = handled(server, "q")
+    assert found == ["first", "a"]
     for name, one in ("copy", copy), ("original", production):
         one.send("q", name)
         one.relay(server)
@@ -228,14 +263,17 @@ def test_a_copy_in_staging_holds_the_rows_of_production(production, server, tmp_
         assert report_of(session).gaps == {}
 
 
-def test_a_database_goes_on_with_a_cluster_that_replaces_its_own(db, server):
+def test_a_database_goes_on_with_another_cluster_and_holds_the_rows_of_the_former(db, server):
     begun(db, server, "q")
     db.send("q", "waited")
+    time.sleep(0.003)
     with Server() as successor:
         successor.create("q")
         db.sql("UPDATE shadowq_outbox_streams SET tried_at = 0")
         db.relay(successor)
-        assert (successor.bodies("q"), db.waiting()) == (["waited"], [])
+        db.send("q", "new")
+        db.relay(successor)
+        assert (successor.bodies("q"), held(db)) == (["new"], ["waited"])
 
 
 def test_the_relay_of_a_second_cluster_stays_out_while_the_first_is_restarted(pg, server):

@@ -18,6 +18,7 @@ from shadow_nodes.core.machine.commands import relayed_rows
 from shadowq import outbox
 from shadowq.outbox import rows
 from shadowq.outbox.binding import BINDING, ask
+from shadowq.outbox.streams import open_batches
 from shadowq.outbox.survey import report_of
 from shadowq.protocol.errors import ShadowQError
 from shadowq.protocol.limits import MESSAGE_BYTES_MAX
@@ -114,6 +115,18 @@ def test_a_relay_that_wakes_after_its_successor_changes_nothing(db, server):
     db.relay(server)
     assert server.bodies("q") == ["first", "a", "b", "c"]
     assert db.sql("SELECT gap FROM shadowq_outbox_streams WHERE destination = 'q'") == [(0,)]
+
+
+def test_a_batch_closes_although_another_relay_has_sent_it_again_meanwhile(db, server):
+    def slow(data):
+        without_answer(db, server, "q")
+        return server._sender(data)
+
+    begun(db, server, "q")
+    db.send("q", "a")
+    with db.session() as session:
+        send_batch(session, server._sender, slow, "q")
+        assert (open_batches(session, 0), server.bodies("q")) == ([], ["first", "a"])
 
 
 @pytest.mark.parametrize("seed", range(3))

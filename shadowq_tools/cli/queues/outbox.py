@@ -37,7 +37,7 @@ def add_commands(commands: Any) -> None:
     listing = add_command(actions, "list", run_list, "list the rows with an error, the oldest first")
     held = add_command(actions, "held", run_held, "list, send or drop the rows that may have been sent before")
     decision = held.add_mutually_exclusive_group().add_argument
-    decision("--send", action="store_true", help="send them, even if they were sent before")
+    decision("--send", action="store_true", help="send them, although they may then run twice")
     decision("--drop", action="store_true", help="delete them")
     for action in (listing, held):
         text = f"list at most so many (default: {LISTED_DEFAULT})"
@@ -87,7 +87,7 @@ def run_status(options: argparse.Namespace) -> int:
     findings = list(findings_of(relay_checkup(report, 0 if sqlite else silent_s)))
     facts = {
         "waiting rows": waiting,
-        "rows with an error": report.refused,
+        "refused rows": report.refused,
         "held rows": report.held,
         "oldest row": f"{report.oldest_s:.0f} s" if waiting else "none",
         "gaps": ", ".join(f"{name} ({count} rows)" for name, count in report.gaps.items()) or "none",
@@ -140,9 +140,10 @@ def run_held(options: argparse.Namespace) -> int:
 
 def run_retry(options: argparse.Namespace) -> int:
     """A row keeps its place behind the others of its FIFO group."""
+    due = "retry_at = CASE WHEN retry_at IS NOT NULL THEN 0 END"
     which = f"coalesce(retry_at, 0) < {HELD} AND {_named(options, '(error IS NOT NULL OR retry_at IS NOT NULL)')}"
     with _session(options) as session:
-        found = _changed(session, f"UPDATE shadowq_outbox SET retry_at = 0 * retry_at WHERE {which}", options.ids)
+        found = _changed(session, f"UPDATE shadowq_outbox SET {due} WHERE {which}", options.ids)
     print_result(options, {"retried": found}, f"{len(found)} rows are ready for the relay")
     return _check_found(options.ids, found, "held (see shadowq outbox held), or not in the outbox")
 

@@ -21,6 +21,7 @@ from shadowq.protocol.commands import (
     DATABASE_PREFIX,
     FINGERPRINT_BYTES,
     NEWEST_ROW,
+    NO_END,
     AcceptRows,
     Content,
     OutboxMessage,
@@ -49,7 +50,7 @@ def accept_rows(state: State, command: AcceptRows) -> tuple[Reached, Sent | Repe
     is_dated = state.version >= versions.DATED_ROWS
     if not after:
         if is_dated and command.replaces in accepted.last:  # A copy that still uses it must check its rows, too.
-            accepted.take(command.replaces, accepted.last[command.replaces], state.now_ms, stamp)
+            accepted.take(command.replaces, NO_END, state.now_ms, stamp)
         _make_room(state)
     position, new = max(after, 1), list[bytes]()
     for place, message in enumerate(command.messages):
@@ -59,10 +60,12 @@ def accept_rows(state: State, command: AcceptRows) -> tuple[Reached, Sent | Repe
         if not is_known and status.look_up(state, row_id, message.content.group_id) is None:
             if size_limits.is_reached(state):
                 break
-            outcomes[place] = key, stored_as = _store(state, message, is_dated * (command.unix_ms - message.sent_ms))
+            age_ms = command.unix_ms - message.sent_ms if is_dated else 0
+            outcomes[place] = key, stored_as = _store(state, message, age_ms)
             if stored_as != message.message_id:
                 names.add_alias(state, row_id, message.content.group_id, stored_as)
-                state.table.events += [(Fate.DEDUPLICATED, key, message.message_id, "")] * is_dated
+                if is_dated:
+                    state.table.events.append((Fate.DEDUPLICATED, key, message.message_id, ""))
             if is_dated and message.sent_ms > accepted.last_of(NEWEST_ROW):
                 accepted.take(NEWEST_ROW, message.sent_ms, state.now_ms)
             new.append(mark)
@@ -91,7 +94,7 @@ def _store(state: State, message: OutboxMessage, age_ms: int) -> tuple[int, tupl
 def _store_with_timed_key(
     state: State, content: Content, identity: Identity, scoped: tuple[str, str], age_ms: int
 ) -> tuple[int, Identity]:
-    """The key's time counts from the row's insert. Its timer does not, so that other old rows still meet the key."""
+    """The unique key expires relative to the insert. Its entry stays for a full period, so that old rows find it."""
     enqueue.need_task_mode(state, content)
     index, unique_ms = state.index, state.settings.rules.unique_ms
     until_ms, former = max(state.now_ms - age_ms + unique_ms, 1), index.unique.get(scoped)
