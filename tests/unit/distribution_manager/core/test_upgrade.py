@@ -120,6 +120,24 @@ def test_the_version_is_written_back_into_a_restored_etcd(survivors: bool) -> No
     assert etcd_version(world) == NEWEST
 
 
+def test_the_cluster_gets_an_id_when_it_finishes_and_keeps_it_when_etcd_loses_it() -> None:
+    def ids() -> set[int]:
+        return {manager.core.upgrade.cluster_id for manager in world.managers.values()}
+
+    world = used()
+    backup = world.etcd.backup()
+    assert ids() == {0}
+    finish(world)
+    (cluster_id,) = ids()
+    world.crash("m1")
+    world.etcd.restore(backup)
+    world.run(2_000)
+    world.start("m1")
+    world.run(2_000)
+    assert cluster_id
+    assert ids() == {cluster_id}
+
+
 def test_a_value_that_cannot_be_read_is_left_to_the_operator() -> None:
     """It may be a newer release's. The version that was known before stays in use."""
     world = used()
