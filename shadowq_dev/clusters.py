@@ -52,7 +52,7 @@ class Clusters:
         self._changing = asyncio.Lock()
         """Held while the clock moves, and while a cluster starts: what it does then has deadlines, too."""
 
-    async def start(self, port: int) -> None:
+    async def start(self, port: int = 0) -> None:
         """Returns once all queues exist that are declared or on disk. Raises ConfigError."""
         settings, self._port = self._settings, port
         stored = [] if settings.data is None else stored_homes(settings.data, separate=settings.separate_regions)

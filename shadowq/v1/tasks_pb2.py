@@ -127,4 +127,4 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['_TASKS']._serialized_start=4001
   _globals['_TASKS']._serialized_end=4673
 # @@protoc_insertion_point(module_scope)
-# made from eae3998fdb98bc68b1405281412f85fc4fafa4bdd8a462b63e7cc29431b3dde9  shadowq/v1/tasks.proto
+# made from 944e601842a2bbf404084b936eebbdccf143f980b9276263c2e9f37be1597fc0  shadowq/v1/tasks.proto

@@ -79,7 +79,7 @@ print(shadowq.BlockingClient("https://q2.example.org:9724", ca_file="ca.crt").at
 """
 
 NOT_FOR_DEPLOYMENTS = {"up", "add", "remove", "down", "restart", "kill", "freeze", "resume"}
-OF_DATABASES = {f"outbox {action}" for action in ("sql", "status", "list", "retry", "delete")}
+OF_DATABASES = {f"outbox {action}" for action in ("sql", "status", "list", "held", "retry", "delete", "forget")}
 """These call no cluster."""
 ELSEWHERE = {"manager", "node", "completion", "dev", "bridge", "migrate", "worker", "proxy", "backup etcd-snapshot"}
 """systemd runs the first two, the third has a test below, dev is no part of any cluster, and tests/kafka/ has
