@@ -276,7 +276,7 @@ FORGET = Post[placement.NodeQuery, None, Empty](
     "/admin/forget", "administer", "Remove a node that will not return.", console=True, needs_etcd=True
 )
 FORGET_OUTBOX = Post[checkup.OutboxQuery, None, Empty](
-    "/admin/outboxes/forget", "operate", "Stop reporting the outbox of a database that is gone."
+    "/admin/outboxes/forget", "administer", "Stop reporting the outbox of a database that is gone."
 )
 STORAGE = Get[Empty, storage.Storage](
     "/admin/storage", "look", "Show the state of each node's data at rest.", console=True

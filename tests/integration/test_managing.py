@@ -22,6 +22,7 @@ from shadowq_tools.cli.program import main
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.integration.test_access import GuardedCommands, code_of, until
 from tests.tasks.client import Queue, bodies
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
 
@@ -101,6 +102,7 @@ def test_a_queue_is_created_with_its_dead_letter_queue_and_changed(cluster, aws,
     schedule = 'Schedule.nightly={"cron": "0 3 * * *", "body": "private"}'
     assert "stored in etcd" in shadowq("queues", "change", "jobs.fifo", schedule, fails=True)
     shadowq("queues", "change", "jobs.fifo", "AllowedRegions=near,far")
+    wait_for(lambda: shadowq("queues", "show", "jobs.fifo", "--json")["attributes"]["ShadowFactor"] == "1", 60)
     shadowq("queues", "change", "jobs.fifo", "MaxRate=7", "RedrivePolicy=", schedule, "--untag=team")
     url = aws.sqs.get_queue_url(QueueName="jobs.fifo")["QueueUrl"]
     found = aws.sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["All"])["Attributes"]

@@ -105,7 +105,9 @@ class CheckupApi(Handlers):
 
     @handles(routes.FORGET_OUTBOX)
     async def _forget_outbox(self, call: Call[OutboxQuery]) -> Empty:
-        self._queues.relay_reports.forget(call.query["database"])
+        if not (database := call.query["database"]):
+            raise RefusalError(400, "name the outbox with the parameter database")
+        self._queues.relay_reports.forget(database)
         return {}
 
     async def _report(self) -> Checkup:
