@@ -63,10 +63,7 @@ class NodeView(Value, frozen=True):
 
 
 class View(Value, frozen=True):
-    """See health_reports.py. ``nodes``: those linked to the sender. ``stalled``: its shards that make no progress.
-
-    The last release sends True after these fields, so a new field cannot take that place yet.
-    """
+    """See health_reports.py. ``nodes``: those linked to the sender. ``stalled``: its shards that make no progress."""
 
     nodes: dict[str, NodeView]
     has_etcd: bool
@@ -75,6 +72,8 @@ class View(Value, frozen=True):
     saturations: tuple[Saturation, ...] = ()
     shards_revision: int = 0
     """Of the newest shard record that the sender has read."""
+    reserved: bool = True
+    """Release 0.6 sends True in this position, so a new field here would read that as its value."""
 
 
 class ManagerPong(Value, frozen=True, tag=3):
