@@ -35,6 +35,7 @@ from shadowq.protocol.relaying import (
 
 INQUIRY_REST_S: Final = 30.0
 """After an inquiry has failed, a lane makes no other for so long, so that its other rows go on."""
+TIME_DIGITS_MAX: Final = 18
 FOR_ANOTHER_CLUSTER: Final = "it was submitted to another cluster, and one database feeds one cluster"
 OF_FORMER_CLUSTER: Final = "it was inserted while this database, or the one that it is a copy of, fed another cluster"
 NO_HISTORY: Final = "it may have been sent before, and its queue's history does not reach back to its insert"
@@ -280,7 +281,7 @@ class Lane:
 
 
 def _ms(text: str | None) -> int:
-    return int(text) if text and text.isdecimal() else 0
+    return int(text) if text and text.isdecimal() and len(text) <= TIME_DIGITS_MAX else 0
 
 
 def _batch_of(keys: list[_Key]) -> list[str]:

@@ -233,6 +233,15 @@ def test_a_topic_copies_each_row_once_to_the_subscribers_that_want_it(db, server
     assert envelope["MessageAttributes"] == {"cents": {"Type": "Number", "Value": "500"}}
 
 
+def test_a_release_mark_that_is_no_time_holds_up_no_row(db, server):
+    server.create("q")
+    db.send("q", "marked")
+    db.sql(f"""UPDATE shadowq_outbox SET attributes = '{json.dumps({"shadowq.released": "9" * 5000})}'""")
+    db.send("q", "next")
+    db.relay(server)
+    assert server.bodies("q") == ["marked", "next"]
+
+
 def test_a_delay_counts_from_the_insert(db, server):
     server.create("q")
     db.send("q", "due", delay=600)
