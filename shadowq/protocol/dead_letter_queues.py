@@ -12,6 +12,7 @@ from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX, RETENTION_SECONDS
 ENCRYPTED = "SqsManagedSseEnabled"
 INHERITED = ("AllowedRegions", "ShadowFactor", ENCRYPTED, "KmsMasterKeyId")
 """The allowed regions may be too few for the default number of shadows, so that number goes with them."""
+ANY_REGION = "any region"
 SHADOWS_DEFAULT = 2
 DIGEST_CHARACTERS = 8
 RECEIVES_MAX = 1_000
@@ -55,6 +56,11 @@ def confinement(source: Mapping[str, str], dead: Mapping[str, str]) -> dict[str,
 def regions_in(text: str) -> set[str]:
     """Splits a list at commas and spaces. AWS allows no commas in tags."""
     return set(text.replace(",", " ").split())
+
+
+def regions_beyond(allowed: str, other: str) -> set[str]:
+    """Returns the regions that ``other`` has and ``allowed`` lacks. Both are AllowedRegions, so "" has all."""
+    return (regions_in(other) or {ANY_REGION}) - regions_in(allowed) if allowed else set()
 
 
 def redrive_in(text: str) -> tuple[str, int]:
