@@ -1,0 +1,67 @@
+"""Celery tasks that an operator runs again.
+
+Model: Celery knows a task by an id of its own, and never replaces that id's success. So an undo, a replay or a copy
+marks the message with its time, which numbers the new *run*. The mark is an attribute, and so survives later moves.
+Celery itself sends what follows a task: its chain's next step, its callbacks, its replacement and its chord's body.
+Those inherit the run, and name what they follow. shadowq/contrib/celery/reruns.py is the worker's side.
+Invariant: no other message changes. Senders control all that is read here, so nothing raises.
+"""
+
+from operator import itemgetter
+
+import msgspec
+from msgspec.structs import replace
+
+from shadowq.protocol.commands import Content
+from shadowq.protocol.message_rules import pack_attributes, unpack_attributes
+
+RERUN = "shadowq-rerun"
+"""This message attribute has the run, in Unix milliseconds."""
+TASKS_REMEMBERED_MAX = 1_000_000
+
+
+class _Headers(msgspec.Struct):
+    task: str
+    id: str
+    group: str | None = None
+
+
+class _Properties(msgspec.Struct):
+    shadowq_follows: str = ""
+
+
+class _Envelope(msgspec.Struct):
+    headers: _Headers
+    properties: _Properties
+
+
+def _envelope(content: Content) -> _Envelope | None:
+    try:
+        return msgspec.json.decode(content.body, type=_Envelope) if content.body.startswith('{"body"') else None
+    except msgspec.MsgspecError, RecursionError:
+        return None
+
+
+def marked(content: Content, now_unix_ms: int) -> Content:
+    """Return the content for a message that may have run before."""
+    if _envelope(content) is None:
+        return content
+    others = [one for one in unpack_attributes(content.attributes) if one[0] != RERUN]
+    attributes = sorted([*others, (RERUN, "Number", str(now_unix_ms))], key=itemgetter(0))
+    return replace(content, attributes=pack_attributes(attributes))
+
+
+class Followers:
+    """Finds the messages that Celery will send again by itself, with new arguments. They must not come back too."""
+
+    def __init__(self) -> None:
+        self._rerun: set[int] = set()
+
+    def is_sent_again(self, content: Content) -> bool:
+        """Call it for each chosen message in the order of their sends, also for those that have come back before."""
+        if (envelope := _envelope(content)) is None:
+            return False
+        follows = hash(envelope.properties.shadowq_follows) in self._rerun
+        if len(self._rerun) < TASKS_REMEMBERED_MAX:
+            self._rerun.update(hash(one) for one in (envelope.headers.id, envelope.headers.group) if one)
+        return follows
