@@ -143,3 +143,4 @@ _OPTIONS: dict[str, tuple[str, Callable[[str], Any]]] = {
     "shadowq.first-progress": ("first_progress", str),
 }
 """The field of TaskOptions that each attribute sets, and how its value is read."""
+FIELD_OF_ATTRIBUTE = {name: field for name, (field, _) in _OPTIONS.items()}

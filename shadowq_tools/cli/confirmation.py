@@ -7,12 +7,20 @@ import argparse
 import sys
 
 from shadowq.client.admin import ClusterError
+from shadowq.protocol.moves import Move, guarded
 from shadowq.text.terminal import say
 from shadowq_tools.cli.cluster_selection import choose_cluster
 
 
 def add_yes(command: argparse.ArgumentParser) -> None:
     command.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+
+
+def add_without(command: argparse.ArgumentParser, move: Move) -> None:
+    """Add the option by which an operator gives up what a move would otherwise keep: see shadowq/protocol/moves.py."""
+    names = [one.value for one in guarded(move)]
+    text = f"give up {', '.join(names)}; repeatable"
+    command.add_argument("--without", choices=names, action="append", default=[], metavar="PROPERTY", help=text)
 
 
 def agreed() -> bool:
