@@ -28,6 +28,8 @@ CLUSTER_IDS = 7
 """The cluster has an id (ClusterVersion.cluster_id), by which a database's outbox knows the cluster that it feeds."""
 DATED_ROWS = 7
 """Deduplication counts from a row's insert, and shards tell which rows they may have had (commands/relayed_rows.py)."""
+WHOLE_MOVES = 7
+"""Dead letters, redrives and moves follow the table in moves.py, and a returning task waits for its unique key."""
 
 
 class WrongReleaseError(ProtocolError):
