@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from shadowq.protocol.addresses import PORT_MAX
 from shadowq.telemetry.logs import printable
-from shadowq.text.terminal import say
+from shadowq.text.terminal import notify, say
 from shadowq_tools.cli.overview import SUMMARIES
 
 DATA_DEFAULT: Final = Path(".shadowq")
@@ -81,7 +81,7 @@ def port_number(text: str) -> int:
 
 _UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 _AGE: Final = re.compile(r"([0-9]{1,11})([smhd])")
-_DATE_FIRST: Final = re.compile(r"[0-9]{4}-?([0-9]{2}-?[0-9]{2}|W[0-9]{2}(-?[0-9])?)([T _].+)?")
+_DATE_FIRST: Final = re.compile(r"[0-9]{4}-?([0-9]{2}-?[0-9]{2}|W[0-9]{2}(-?[0-9])?)(?P<time>[T _].+)?")
 """``fromisoformat`` takes any character after the date, so it would misread Unix times and 2026-01-31+02:00."""
 
 
@@ -97,13 +97,21 @@ def duration_s(text: str) -> int:
 
 
 def time_ms(text: str) -> int:
-    """Unix milliseconds, from a time (UTC without a time zone) or from an age such as 15m. None is before 1970."""
+    """Unix milliseconds, from a time with its zone, a date, or an age such as 15m. None is before 1970."""
     if age := _AGE.fullmatch(text.strip()):
         return max(0, int((time.time() - int(age[1]) * _UNITS[age[2]]) * 1000))
-    if _DATE_FIRST.fullmatch(written := text.strip().upper()):
-        with contextlib.suppress(ValueError):
+    if form := _DATE_FIRST.fullmatch(written := text.strip().upper()):
+        with contextlib.suppress(ValueError, OverflowError):
             moment = datetime.fromisoformat(written)
-            return max(0, int((moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp() * 1000))
+            if not form["time"]:
+                moment = moment.replace(tzinfo=UTC)
+                notify(f"{written} means {moment:%Y-%m-%d} at 00:00 UTC")
+            elif moment.tzinfo is None:
+                utc, local = f"{moment.isoformat()}Z", moment.astimezone().isoformat()
+                raise argparse.ArgumentTypeError(
+                    f"{text!r} has no time zone: write {utc} for UTC, or {local} for this machine's zone"
+                )
+            return max(0, int(moment.timestamp() * 1000))
     raise argparse.ArgumentTypeError(
         f"{text!r} is not a time: write 2026-01-31T12:00:00Z, or an age such as 90s, 15m, 2h, 1d"
     )

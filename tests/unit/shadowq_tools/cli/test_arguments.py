@@ -80,10 +80,22 @@ def test_commands_print_only_through_say() -> None:
 
 
 @pytest.mark.parametrize(
-    "text", ["2026-01-31T12:00:00Z", " 2026-01-31 12:00\r", "2026-01-31t12:00z", "20260131T130000+01", "2026-W05-6T12"]
+    "text",
+    ["2026-01-31T12:00:00Z", " 2026-01-31 12:00Z\r", "2026-01-31t12:00z", "20260131T130000+01", "2026-W05-6T12Z"],
 )
 def test_a_time(text: str) -> None:
     assert time_ms(text) == NOON_MS
+
+
+@pytest.mark.parametrize("text", ["2026-01-31T12:00:00", "2026-01-31 12:00", "2026-W05-6T12"])
+def test_a_time_without_a_zone_is_refused(text: str) -> None:
+    with pytest.raises(argparse.ArgumentTypeError, match="no time zone: write 2026-01-31T12:00:00Z for UTC, or 2026"):
+        time_ms(text)
+
+
+def test_a_date_is_not_silently_taken_for_utc(capsys: pytest.CaptureFixture[str]) -> None:
+    time_ms("2026-01-31")
+    assert "2026-01-31 at 00:00 UTC" in capsys.readouterr().err
 
 
 def test_a_date_and_an_age_before_1970() -> None:
