@@ -71,7 +71,8 @@ class RestoredQueue(QueueMetadata, frozen=True):
 class Mark(msgspec.Struct, frozen=True):
     """The shard's log has all acknowledged operations up to ``seq``. ``nodes`` have that entry, the nearest first.
 
-    ``last``: that entry, if the log of one of them ends with it.
+    ``last``: that entry, if the log of one of them ends with it. The entries up to ``ended_seq`` have left the queue's
+    history. Those up to ``aging_seq`` have left it, or have spent half of their time there.
     """
 
     unix_ms: int
@@ -80,6 +81,8 @@ class Mark(msgspec.Struct, frozen=True):
     messages: int = 0
     deleted: bool = False
     last: Position = LOG_START
+    ended_seq: int = 0
+    aging_seq: int = 0
 
 
 class LoadAnswer(msgspec.Struct, frozen=True):

@@ -9,11 +9,13 @@ import asyncio
 import itertools
 from collections.abc import Generator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 from aiohttp import web
 
+from shadow_nodes.core import history
 from shadow_nodes.core.machine.checkpoints.rows import rows_version
+from shadow_nodes.core.replica import Replica
 from shadow_nodes.core.store_interface import LogEntry, Store
 from shadow_nodes.group_commit_driver import NodeDriver
 from shadowq.net.copy_stream import SnapshotEnd, SnapshotHead, SnapshotRows, pack, pack_log
@@ -24,6 +26,7 @@ from shadowq.protocol.commands import ShardKey, encode
 from shadowq.protocol.errors import DamagedError
 from shadowq.protocol.limits import APPEND_BYTES_MAX, SNAPSHOT_CHUNK_BYTES
 from shadowq.protocol.log_pages import encode_page
+from shadowq.runtime.slices import one_by_one
 
 SNAPSHOTS_MAX = 4
 """Snapshots that may be read at the same time. Further requests get a 503; the shard's owner will start them again."""
@@ -46,6 +49,7 @@ class ReplicaRoutes:
         app.router.add_get("/replica/{queue}/{shard}/snapshot", self._snapshot)
         app.router.add_get("/replica/{queue}/{shard}/operations", self._operations)
         app.router.add_post("/replica/{queue}/{shard}/browse", self._browse)
+        app.router.add_get("/replica/history-starts", self._history_starts)
 
     def _shard(self, request: web.Request) -> ShardKey:
         shard = f"{request.match_info['queue']}/{request.match_info['shard']}"
@@ -109,6 +113,25 @@ class ReplicaRoutes:
             raise web.HTTPServiceUnavailable(text="this replica is not up to date\n")
         return web.Response(body=encode(page), content_type="application/msgpack")
 
+    async def _history_starts(self, request: web.Request) -> web.Response:
+        """For backups: two seqs for each of ``shards`` that can be read. See Mark in the manager's backup_messages."""
+        found: dict[ShardKey, tuple[int, int] | None] = {}
+        async for shard in one_by_one(request.query.get("shards", "").split(",")):
+            if (replica := self._driver.core.replicas.get(shard)) and replica.has_machine and not replica.installing:
+                with suppress(DamagedError):
+                    found[shard] = self._driver.query(self._starts_of, replica)
+        return web.Response(body=encode({shard: seqs for shard, seqs in found.items() if seqs}))
+
+    def _starts_of(self, replica: Replica) -> tuple[int, int]:
+        """Return the last seq before the history, and the last one before the newer half of its period."""
+        period_ms, now_ms = history.period_ms(replica, self._driver.core.config.history_ms), self._driver.now().clock_ms
+        least_seq = history.erased_seq(replica) if period_ms else replica.committed.seq
+
+        def before(age_ms: int) -> int:
+            return max(least_seq, replica.retained.seq_before(now_ms - age_ms, replica.durable_seq))
+
+        return before(period_ms), before(period_ms // 2)
+
     async def _snapshot(self, request: web.Request) -> web.StreamResponse:
         shard = self._shard(request)
         if self.snapshots >= SNAPSHOTS_MAX:
@@ -123,7 +146,7 @@ class ReplicaRoutes:
             thread.submit(reader.parts.close)
             thread.shutdown(wait=False)
             self.snapshots -= 1
-            self._driver.core.room.checkpoint_soon(shard)  # if this one did not fit, the next may be smaller
+            self._driver.core.room.checkpoint_soon(shard)  # this one may have been too large, or too old for a backup
 
     async def _stream(
         self, request: web.Request, thread: ThreadPoolExecutor, reader: _SnapshotReader

@@ -4,6 +4,8 @@ Model: the shard's owner says how far the log is committed, and which nodes have
 Most shards have little to copy. So all get a *brief* attempt first, many at once, in which long answers are cut off.
 Invariants: a former backup's copy is continued only if a node has its very last entry. So one copy never mixes two
 histories, although disks may have been set back since. Memory holds a few chunks, however deep the queue is.
+A copy holds the messages of its first snapshot and all later ones. So that snapshot, and every entry of its log, lies
+within the queue's history: what has left the history before a backup began is not in that backup.
 """
 
 import threading
@@ -17,6 +19,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from distribution_manager.admin.backup_messages import BRIEF_BYTES_MAX, LOG_BEGINS_LATER, SNAPSHOTS_MAX, Mark, decode
+from shadow_nodes.core.machine.checkpoints.rows import Kind, decode_session, encode
 from shadowq.admin import routes
 from shadowq.admin.backup import CopyQuery, MarkQuery
 from shadowq.client.admin import AdminClient, ClusterError
@@ -52,6 +55,9 @@ BACKOFF = Backoff(2, 4)
 WRITE_POLLS_MAX = 100
 WRITE_POLL_SECONDS = 0.05
 """A node sends an entry only once it has written it."""
+CHECKPOINT_POLLS_MAX = 8
+CHECKPOINT_BACKOFF = Backoff(0.05, 2)
+"""A node makes a checkpoint soon after each request for a snapshot."""
 
 T = TypeVar("T")
 _snapshot_slots = threading.Semaphore(SNAPSHOTS_MAX)
@@ -63,7 +69,7 @@ class _DeletedError(Exception):
 
 
 class ShardCopier:
-    """``copy``: what there is of the shard so far; None: nothing. A failure leaves it as it was.
+    """``copy``: what there is of the shard so far; None: nothing. A failure adds nothing to it.
 
     ``from_start``: without a copy, try the whole log first. It lets a young queue be restored to any time.
     ``survivors``: ask no owner, but the replica that has committed most.
@@ -130,15 +136,18 @@ class ShardCopier:
             if self.copy is not None and self.copy.last.seq:
                 raise ClusterError("no replica is left")
             return ShardCopy([Snapshot()], copied_ms=mark.unix_ms)
-        copy = self.copy or (ShardCopy([Snapshot()]) if self._from_start else None)
+        if self.copy is not None and self._is_first:
+            self.copy = self._after(self.copy, mark.ended_seq)
+        copy = self.copy or (ShardCopy([Snapshot()]) if self._from_start and not mark.ended_seq else None)
         if copy is not None and self._is_first and not self._has_history(mark, copy.last):
             copy = None
         copy = copy and self._continued(copy, mark)
-        if copy is not None and not (self._is_first and _log_is_long(copy)):
+        if copy is not None and not (self._is_first and _needs_snapshot(copy, mark)):
             return copy
         node = mark.nodes[0]
         with nullcontext() if self._is_brief else _snapshot_slots:
-            snapshot = self._download({"shard": self.shard, "node": node}, self._take_snapshot)
+            # An erasure removes statuses in steps, so only a checkpoint from after the mark is sure to lack them.
+            snapshot = self._snapshot_since(node, mark.seq if mark.ended_seq and copy is None else 0)
         mark = self._mark()
         mark = replace(mark, nodes=list(dict.fromkeys([node, *mark.nodes])))  # that one keeps its log for us
         if snapshot.checkpoint != LOG_START:
@@ -166,6 +175,16 @@ class ShardCopier:
         return replace(mark, nodes=mark.nodes[first:] + mark.nodes[:first])
 
     # --- the log ---------------------------------------------------------------------------------------------------
+
+    def _after(self, copy: ShardCopy, ended_seq: int) -> ShardCopy | None:
+        """Return a former backup's copy without the entries up to this one, or None if it needs them."""
+        seq = copy.snapshots[0].checkpoint.seq
+        if seq < ended_seq:
+            return None
+        if not copy.log or copy.log[0].first_seq > ended_seq:
+            return copy
+        entries = [one for one in self._writer.repository.entries(copy.log[0]) if one.seq > seq]
+        return replace(copy, log=[*self._store_pieces(entries), *copy.log[1:]])
 
     def _has_history(self, mark: Mark, last: Position) -> bool:
         if last in (LOG_START, mark.last):
@@ -219,12 +238,25 @@ class ShardCopier:
 
     # --- snapshots -------------------------------------------------------------------------------------------------
 
-    def _take_snapshot(self, read: Read) -> Snapshot:
+    def _snapshot_since(self, node: str, seq: int) -> Snapshot:
+        for poll in range(1, CHECKPOINT_POLLS_MAX + 1):
+            if snapshot := self._download({"shard": self.shard, "node": node}, partial(self._take_snapshot, seq)):
+                return snapshot
+            self._work.advance()
+            time.sleep(CHECKPOINT_BACKOFF.after(poll))
+        raise ClusterError(
+            f"node {node} makes no checkpoint, and its last one may have messages whose history has ended"
+        )
+
+    def _take_snapshot(self, least_seq: int, read: Read) -> Snapshot | None:
+        """Return None if its checkpoint is before this entry."""
         head = unpack_snapshot(read_part_from(read))
         if not isinstance(head, SnapshotHead) or head.shard != self.shard:
             raise BrokenStreamError(f"not the header of a snapshot of {self.shard}")
+        if head.checkpoint.seq < least_seq:
+            return None
         chunks, total_bytes = [], 0
-        for rows, size_bytes in in_stable_chunks(_read_rows(read)):
+        for rows, size_bytes in in_stable_chunks(map(_without_results, _read_rows(read))):
             chunks.append(self._writer.add(rows))
             total_bytes += size_bytes
             self._work.advance(0, size_bytes)
@@ -256,6 +288,15 @@ def _read_rows(read: Read) -> Iterator[Row]:
         raise BrokenStreamError(f"the snapshot does not end after its {count} rows")
 
 
+def _without_results(row: Row) -> Row:
+    """Results that a session keeps for retries can have deleted messages. Nobody retries at a restored shard."""
+    kind, key, value = row
+    if kind != Kind.SESSION:
+        return row
+    session = decode_session(value)
+    return kind, key, encode(replace(session, results=[(counter, None) for counter, _ in session.results]))
+
+
 def _read_log(after_seq: int, read: Read) -> list[LogEntry]:
     entries: list[LogEntry] = []
     while part := unpack_log(read_part_from(read), after_seq + len(entries)):
@@ -263,8 +304,10 @@ def _read_log(after_seq: int, read: Read) -> list[LogEntry]:
     return entries
 
 
-def _log_is_long(copy: ShardCopy) -> bool:
-    return sum(piece.size_bytes for piece in copy.log) > max(LOG_BYTES_MIN, copy.snapshots[-1].size_bytes)
+def _needs_snapshot(copy: ShardCopy, mark: Mark) -> bool:
+    """A snapshot gets a successor before it leaves the history, so that all times in between stay in reach."""
+    newest, log_bytes = copy.snapshots[-1], sum(piece.size_bytes for piece in copy.log)
+    return newest.checkpoint.seq < mark.aging_seq or log_bytes > max(LOG_BYTES_MIN, newest.size_bytes)
 
 
 def _position(entry: LogEntry) -> Position:

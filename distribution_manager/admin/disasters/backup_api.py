@@ -7,7 +7,7 @@ With ``?survivors=1`` neither etcd nor a quorum is asked: a mark names the repli
 import asyncio
 from collections import defaultdict
 from collections.abc import AsyncIterator
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from http import HTTPStatus
 
 from aiohttp import web
@@ -21,6 +21,7 @@ from distribution_manager.admin.backup_messages import (
     Access,
     Catalog,
     Mark,
+    decode,
 )
 from distribution_manager.admin.disasters.recovery_survey import survey
 from distribution_manager.admin.handlers import AdminContext, Handlers
@@ -33,6 +34,7 @@ from shadowq.admin import routes
 from shadowq.admin.backup import CatalogQuery, CopyQuery, MarkQuery, MarksQuery
 from shadowq.net.copy_stream import pack_log
 from shadowq.protocol.commands import Summary, encode
+from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.recovery import origin
 from shadowq.runtime.slices import one_by_one
 
@@ -102,7 +104,8 @@ class BackupApi(Handlers):
         if not answers or self._core.env.links.nodes.keys() - answers.keys():
             raise RefusalError(503, "a surviving node does not answer")
         logs = [(item.applied_seq, [node], item.messages) for node, one in answers.items() for item in one.shards]
-        return Mark(self._core.env.clock.unix_ms(), *max(logs, default=(0, [], 0)))
+        mark = Mark(self._core.env.clock.unix_ms(), *max(logs, default=(0, [], 0)))
+        return (await self._with_history({shard: mark})).get(shard, mark)
 
     async def _mark_of_owner(self, shard: str) -> Mark:
         env = self._core.env
@@ -135,7 +138,28 @@ class BackupApi(Handlers):
                     mark = marks.get(shard) or Mark(env.clock.unix_ms(), summary.seq, [], summary.held + summary.outbox)
                     last = item.last if item.last.seq == summary.seq else mark.last
                     marks[shard] = replace(mark, nodes=[*mark.nodes, node], last=last)
-        return marks
+        return await self._with_history(marks)
+
+    async def _with_history(self, marks: dict[str, Mark]) -> dict[str, Mark]:
+        """Add where each history begins, by the replica that keeps most. Leave out the shards of which none tells."""
+        starts = defaultdict[str, list[tuple[int, int]]](list)
+
+        async def ask(node: str) -> None:
+            address, shards = self._core.env.address(node) or "", [one for one in marks if node in marks[one].nodes]
+            with suppress(OSError, ProtocolError):
+                path, query = "/replica/history-starts", {"shards": ",".join(shards)}
+                status, body = await self._peers.ask(address, "GET", path, OWNER_SECONDS_MAX, query=query)
+                is_former = status == HTTPStatus.NOT_FOUND  # A node of the last release lacks the route.
+                found = dict.fromkeys(shards, (0, 0)) if is_former else decode(body, dict[str, tuple[int, int]])
+                for shard, seqs in found.items():
+                    starts[shard].append(seqs)
+
+        await asyncio.gather(*map(ask, {node for mark in marks.values() for node in mark.nodes}))
+        return {
+            shard: replace(mark, ended_seq=min(mark.seq, seqs[0]), aging_seq=min(mark.seq, seqs[1]))
+            for shard, mark in marks.items()
+            if (seqs := min(starts[shard], default=None))
+        }
 
     async def _mark_of_sealed(self, shard: str) -> Mark:
         """Its deletion may wait long for copies to be delivered. A replica that has applied the Seal has them all."""
@@ -149,7 +173,8 @@ class BackupApi(Handlers):
         ]
         if not logs:
             raise RefusalError(503, "it is being deleted, and no reachable replica is up to date")
-        return Mark(self._core.env.clock.unix_ms(), *max(logs))
+        mark = Mark(self._core.env.clock.unix_ms(), *max(logs))
+        return (await self._with_history({shard: mark})).get(shard, mark)
 
     @handles(routes.BACKUP_COPY)
     async def _copy(self, call: Call[CopyQuery]) -> bytes | web.StreamResponse:
