@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from shadow_nodes.core.machine import log_versions
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.tasks import lost_messages
+from shadow_nodes.core.machine.tasks import lost_messages, retiming
 from shadowq.protocol.commands import (
     NO_END,
     NO_QUEUE_RECORD,
@@ -36,7 +36,7 @@ def restore(state: State, command: Restore) -> None:
         dead_letter_queue = command.targets.get(state.settings.dead_letter_queue, "")
         state.settings = replace(state.settings, dead_letter_queue=dead_letter_queue)
     if state.task_mode:
-        state.index.retimed = 0
+        retiming.begin(state, command.age_ms)
         lost_messages.release_all(state)
         if command.new_name:
             state.index.inherited_below = state.table.next_key

@@ -94,6 +94,23 @@ def test_a_time_of_day_stays_and_a_delay_in_seconds_runs_on() -> None:
         shard.now += 1
 
 
+@pytest.mark.parametrize("others", [0, 3 * WORK_PER_ENTRY])
+def test_with_the_backups_age_a_delay_in_seconds_ends_when_it_would_have(others: int) -> None:
+    """A task that comes while the earlier ones are retimed keeps its whole delay."""
+    shard = Saved(retention_ms=HOUR_MS // 2)
+    shard.submit("much later", TaskOptions(delay_ms=99 * HOUR_MS), others + 1)
+    shard.submit("at eleven", TaskOptions(delay_ms=11 * HOUR_MS))
+    shard.now += 1
+    shard.do(Restore(OLD, "cut", age_ms=10 * HOUR_MS))
+    shard.restart()
+    shard.submit("new", TaskOptions(delay_ms=2 * HOUR_MS))
+    for body, due_ms in ("at eleven", START_MS + HOUR_MS), ("new", shard.now + 2 * HOUR_MS):
+        shard.now = due_ms - 1
+        assert [bodies(shard.do(Receive(10))) for _ in range(3)] == [[]] * 3
+        shard.now += 1
+        assert bodies(shard.do(Receive(10))) == [body]
+
+
 @pytest.mark.parametrize("fifo", [False, True])
 def test_no_task_is_received_after_its_deadline_while_a_deep_queue_is_retimed(fifo: bool) -> None:
     shard = Saved(fifo=fifo)
