@@ -84,7 +84,7 @@ TABLE: Final = {
     Property.COMPLETION_EVENT: _row(KEPT,  ENDS,  ENDS,  KEPT,  KEPT,   KEPT,  KEPT,  KEPT,   STAYS, STAYS),
     Property.OUTCOME:          _row(NEW,   NEW,   NEW,   NEW,   NEW,    KEPT,  NEW,   KEPT,   NEW,   NEW),
     Property.REGIONS:          _row(KEPT,  GUARD, GUARD, GUARD, GUARD,  GUARD, KEPT,  GUARD,  GUARD, GUARD),
-    Property.PROTECTION:       _row(KEPT,  NEW,   NEW,   NEW,   NEW,    NEW,   KEPT,  KEPT,   NEW,   GUARD),
+    Property.PROTECTION:       _row(KEPT,  NEW,   NEW,   NEW,   NEW,    NEW,   KEPT,  GUARD,  NEW,   GUARD),
 }
 # fmt: on
 

@@ -22,12 +22,13 @@ from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.now import utc_text
 from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS
 from shadowq.version import VERSION
 from shadowq_tools.backup import succession
 from shadowq_tools.backup.consistent_cut import consistent_cut, effects_in
 from shadowq_tools.backup.errors import BackupError, DamagedError, RestoreFirstError
+from shadowq_tools.backup.later_rights import without_messages
 from shadowq_tools.backup.manifest import Manifest, ShardCopy
-from shadowq_tools.backup.new_records import only_placement
 from shadowq_tools.backup.repository import Repository, Writer, writing
 from shadowq_tools.backup.shard_copier import ShardCopier
 from shadowq_tools.backup.work import Work, always
@@ -95,7 +96,7 @@ def create(
         except DamagedError as error:
             raise BackupError(f"{error}: make a backup that needs no earlier one, with --full") from error
         if last is not None:
-            manifest = _with_access_of(last, manifest, forgot=forgot)
+            manifest = _with_deleted_of(last, _with_access_of(last, manifest, forgot=forgot), repository)
         writer.commit(manifest)
         return manifest, writer.written_bytes
 
@@ -126,6 +127,17 @@ def _with_access_of(former: Manifest, new: Manifest, *, forgot: bool) -> Manifes
     )
     warnings = [*new.warnings, warning] if lost else new.warnings
     return replace(new, access=Access.of(held | lost, revoked), warnings=warnings, carries_access=bool(lost))
+
+
+def _with_deleted_of(former: Manifest, new: Manifest, repository: Repository) -> Manifest:
+    """A deleted queue's last record outlasts pruning, for as long as some backup may have an earlier one."""
+    ids = {queue.queue_id for queue in (*new.queues, *new.placements)}
+    records = (*former.queues, *(former.placements if former.has_rights else ()))
+    deleted, oldest_ms = [queue for queue in records if queue.queue_id not in ids], 0
+    with suppress(DamagedError):
+        oldest_ms = repository.manifest(repository.numbers()[0]).unix_ms if deleted else 0
+    kept = [one for one in deleted if max(one.created_ms, one.modified_ms) + CLOCK_SKEW_MAX_MS > oldest_ms]
+    return replace(new, placements=[*new.placements, *map(without_messages, kept)])
 
 
 class _Backup:
@@ -167,8 +179,8 @@ class _Backup:
         manifest = Manifest(
             catalog.version, VERSION, number, catalog.unix_ms, name, queues, shards, catalog.access, warnings
         )
-        placements = [only_placement(queue) for queue in catalog.queues if queue.home not in shards]
-        return replace(manifest, stores=catalog.stores, withheld=withheld, placements=placements)
+        placements = [without_messages(queue) for queue in catalog.queues if queue.home not in shards]
+        return replace(manifest, stores=catalog.stores, withheld=withheld, placements=placements, has_rights=True)
 
     def _is_allowed(self, queue: QueueMetadata) -> bool:
         allowed = preferences_of(queue).allowed_regions

@@ -74,7 +74,8 @@ class Manifest(Versioned, frozen=True):
 
     ``cut``: a random name of its cut. ``stores``: see Catalog. ``withheld``: the queues whose AllowedRegions keep them
     from this place. ``carries_access``: some keys or operators are from the former backup, since etcd has lost them.
-    ``placements``: the regions of the queues that are left out, for restores of earlier backups.
+    ``placements``: the last records of queues that are left out or deleted, for restores of earlier backups. Without
+    ``has_rights`` they have only the regions.
     """
 
     number: int
@@ -88,6 +89,7 @@ class Manifest(Versioned, frozen=True):
     withheld: list[str] = []
     carries_access: bool = False
     placements: list[QueueMetadata] = []
+    has_rights: bool = False
 
     @property
     def all_warnings(self) -> list[str]:

@@ -1,7 +1,7 @@
 """How a queue's record changes in a restore. An attribute that names queues or regions needs a line here.
 
 Invariant: a queue or topic with another name sends no dead letters and no copies to queues outside the restore.
-Its schedules are paused, because the original may still run them.
+Its schedules are paused, because the original may still run them. Its policy says of it what it said of the original.
 """
 
 import re
@@ -10,8 +10,9 @@ from collections.abc import Iterable, Mapping
 import msgspec
 from msgspec.structs import replace
 
+from distribution_manager.access.iam_wildcards import matcher
+from distribution_manager.access.policy import json_object, listed
 from distribution_manager.core.etcd.records import SUBSCRIPTION_PREFIX, QueueMetadata
-from distribution_manager.core.placement.queue_preferences import preferences_of
 from distribution_manager.core.queue_config.queue_attributes import (
     ALLOWED_REGIONS,
     PREFERRED_PRIMARY_REGION,
@@ -19,14 +20,17 @@ from distribution_manager.core.queue_config.queue_attributes import (
     TAGS,
     redrive_policy,
 )
+from distribution_manager.core.queue_config.regions import ALLOWED_EXPORTS, exports_to
 from distribution_manager.core.queue_config.schedule_attributes import PAUSED_SCHEDULES, schedules_of
 from distribution_manager.core.queue_config.shard_layout import ON_FULL
 from distribution_manager.core.queue_config.task_attributes import COPY_TO, subscribers_of
 from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
+from distribution_manager.service.consent import targets_in
 from shadowq.protocol.task_options import KEEP_ORIGINALS
+from shadowq.protocol.tasks import Subscriber
 from shadowq.protocol.topics import TOPIC_PREFIX
 
-_PLACEMENT = (SHADOW_FACTOR, ALLOWED_REGIONS, PREFERRED_PRIMARY_REGION)
+PLACEMENT = (SHADOW_FACTOR, ALLOWED_REGIONS, PREFERRED_PRIMARY_REGION)
 _POLICIES = ("Policy", "RedrivePolicy", "RedriveAllowPolicy")
 _QUEUE_ARN = re.compile(r'("arn:[^:"]*:sqs:[^:"]*:[^:"]*:)([^:"]+)"')
 _TOPIC_ARN = re.compile(r'("arn:[^:"]*:sns:[^:"]*:[^:"]*:)([^:"]+)"')
@@ -37,18 +41,50 @@ def renamed(queue: QueueMetadata, names: Mapping[str, str]) -> QueueMetadata:
     if names[queue.name] == queue.name:
         return queue
     changes = {policy: _with_new_arns(queue.attributes.get(policy, ""), names) for policy in _POLICIES}
+    changes["Policy"] = _with_new_patterns(changes["Policy"], queue.name, names[queue.name])
     changes |= _subscriptions(queue, names)
+    if exported := [
+        names[one] for one in sorted(set(targets_in(queue.attributes))) if one in names and exports_to(queue, one)
+    ]:
+        changes[ALLOWED_EXPORTS] = ",".join([queue.attributes[ALLOWED_EXPORTS], *exported])
     changes[PAUSED_SCHEDULES] = ",".join(schedules_of(queue.attributes))
-    redrive = redrive_policy(queue.attributes.get("RedrivePolicy", ""))
-    if redrive is not None and redrive[0] not in names:
+    if (target := dead_letter_queue(queue)) and target not in names:
         changes |= _without_dead_letter_queue(queue, names[queue.name])
     subscribers = subscribers_of(queue.attributes.get(COPY_TO, ""))
-    kept = {names[one.queue]: one.match for one in subscribers if one.queue in names}
-    changes[COPY_TO] = msgspec.json.encode(kept).decode() if any(kept.values()) else ",".join(kept)
-    if not kept:
-        changes[KEEP_ORIGINALS] = ""
+    changes |= copying_to(replace(one, queue=names[one.queue]) for one in subscribers if one.queue in names)
     closed_to = tuple(names.get(one, one) for one in queue.closed_to)
-    return replace(_changed(queue, changes), name=names[queue.name], closed_to=closed_to)
+    return replace(changed(queue, changes), name=names[queue.name], closed_to=closed_to)
+
+
+def dead_letter_queue(queue: QueueMetadata) -> str:
+    policy = redrive_policy(queue.attributes.get("RedrivePolicy", ""))
+    return "" if policy is None else policy[0]
+
+
+def copying_to(subscribers: Iterable[Subscriber]) -> dict[str, str]:
+    """Return the changes that leave a queue with these subscribers. Without any, it keeps its messages."""
+    kept = {one.queue: one.match for one in subscribers}
+    text = msgspec.json.encode(kept).decode() if any(kept.values()) else ",".join(kept)
+    return {COPY_TO: text} if kept else {COPY_TO: "", KEEP_ORIGINALS: ""}
+
+
+def _with_new_patterns(policy: str, former: str, name: str) -> str:
+    """Rewrite the resources, such as ``arn:aws:sqs:*:*:pay*``, that match only one of the two names."""
+    former, name = former.removeprefix(TOPIC_PREFIX), name.removeprefix(TOPIC_PREFIX)
+
+    def moved(pattern: object) -> object:
+        head, colon, tail = str(pattern).rpartition(":")
+        matches = matcher(tail)
+        if tail == name or matches(former) == matches(name):
+            return pattern
+        return head + colon + ("*" * tail.startswith("*") + name if matches(former) else former)
+
+    document, is_changed = json_object(policy) or {}, False
+    for statement in listed(document.get("Statement")):
+        for element in {"Resource", "NotResource"}.intersection(statement if isinstance(statement, dict) else ()):
+            if (patterns := list(map(moved, listed(statement[element])))) != listed(statement[element]):
+                statement[element], is_changed = patterns, True
+    return msgspec.json.encode(document).decode() if is_changed else policy
 
 
 def _with_new_arns(policy: str, names: Mapping[str, str]) -> str:
@@ -82,47 +118,11 @@ def _without_dead_letter_queue(queue: QueueMetadata, name: str) -> dict[str, str
     return {"RedrivePolicy": policy, ON_FULL: ""}
 
 
-def placed_as(queue: QueueMetadata, later: QueueMetadata) -> QueueMetadata:
-    """Going back in time does not lift a restriction of regions that was made since."""
-    if later.attributes.get(ALLOWED_REGIONS) in {None, queue.attributes.get(ALLOWED_REGIONS)}:
-        return queue
-    placed = _changed(queue, {name: later.attributes.get(name, "") for name in _PLACEMENT})
-    return replace(placed, shadow_factor=later.shadow_factor, shadow_factor_grows=later.shadow_factor_grows)
-
-
-def confined(queue: QueueMetadata, namesakes: Iterable[QueueMetadata]) -> QueueMetadata:
-    """Return the record with the regions to which later records of its name have narrowed or moved it.
-
-    A queue that only has the same name can narrow them, but cannot move the messages to its own regions.
-    Only the newest record of each queue counts, since a restriction may have been taken back.
-    """
-    newest = {one.queue_id: one for one in sorted(namesakes, key=_recency) if _recency(one) > _recency(queue)}
-    for later in newest.values():
-        before, after = (preferences_of(one).allowed_regions for one in (queue, later))
-        if not before or after < before or (_ids(queue) & _ids(later) and not after >= before):
-            queue = placed_as(queue, later)
-    return queue
-
-
-def _recency(queue: QueueMetadata) -> tuple[int, int]:
-    return queue.created_ms, queue.version
-
-
-def _ids(queue: QueueMetadata) -> set[str]:
-    return {queue.queue_id, *queue.former_ids, queue.restored_from.rpartition("/")[2]} - {""}
-
-
-def only_placement(queue: QueueMetadata) -> QueueMetadata:
-    """Return what ``confined`` needs. Other attributes may hold messages, as schedules do."""
-    attributes = {name: text for name, text in queue.attributes.items() if name in _PLACEMENT}
-    return replace(queue, attributes=attributes, tags={})
-
-
 def placed_anywhere(queue: QueueMetadata) -> QueueMetadata:
-    return replace(_changed(queue, dict.fromkeys(_PLACEMENT, "")), shadow_factor_grows=True)
+    return replace(changed(queue, dict.fromkeys(PLACEMENT, "")), shadow_factor_grows=True)
 
 
-def _changed(queue: QueueMetadata, changes: dict[str, str]) -> QueueMetadata:
+def changed(queue: QueueMetadata, changes: dict[str, str]) -> QueueMetadata:
     """An empty value removes an attribute. Tags that have set the former values go."""
     return replace(
         queue,

@@ -9,7 +9,7 @@ import hmac
 import os
 import re
 import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 
 import msgspec
@@ -151,12 +151,14 @@ class Repository:
             )
         return decode(content, Manifest)
 
-    def newest_first(self, after: int = 0) -> Iterator[Manifest]:
-        """Yields the undamaged manifests whose numbers are greater."""
+    def newest_first(self, after: int = 0, damaged: Callable[[DamagedError], object] = str) -> Iterator[Manifest]:
+        """Yields the undamaged manifests whose numbers are greater. It calls ``damaged`` for each of the others."""
         for number in reversed(self.numbers(needed=False)):
             if number > after:
-                with suppress(DamagedError):
+                try:
                     yield self.manifest(number)
+                except DamagedError as error:
+                    damaged(error)
 
 
 class Writer:

@@ -3,7 +3,7 @@
 Model: a restored queue is a new queue, whose record says where it came from. So a repeated command leaves out the
 queues that are done, and begins the others anew.
 Invariants: nothing changes in the cluster before all checks have passed. A queue is loaded only into regions that the
-later backups and the cluster still allow it, unless the operator asks for ``anywhere``.
+later backups and the cluster still allow it, and gets no right that they have withdrawn, unless the operator consents.
 """
 
 import secrets
@@ -21,9 +21,9 @@ from distribution_manager.admin.backup_messages import (
     RestoredQueue,
     decode,
 )
-from distribution_manager.core.etcd.records import QueueMetadata, decode_record, meta_key
+from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.metadata.revocations import Credential
-from distribution_manager.core.queue_config.queue_attributes import redrive_policy
+from distribution_manager.core.queue_config.regions import forbidden_regions, leaves_regions
 from distribution_manager.core.queue_config.task_attributes import COPY_TO, subscribers_of
 from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
 from distribution_manager.service.consent import targets_in
@@ -31,16 +31,18 @@ from shadowq.admin import routes
 from shadowq.admin.backup import BackupRecord, CheckQuery
 from shadowq.admin.route import Request
 from shadowq.client.admin import TIMEOUT_S, AdminClient
+from shadowq.protocol import versions
 from shadowq.protocol.commands import Entry, Operation, Restore, Session, ShardKey, encode
 from shadowq.protocol.copies import STEP_SECONDS_MAX, ApplyEntries, InstallRows, LogEntry, RestoreStep, StageRows
 from shadowq.protocol.errors import ShadowQError
 from shadowq.protocol.ids import SESSION_BITS
+from shadowq.protocol.moves import Move, Property, holds, refuse
 from shadowq_tools.backup import succession
 from shadowq_tools.backup.check_and_prune import damaged_chunks
 from shadowq_tools.backup.create import read_catalog
 from shadowq_tools.backup.errors import BackupError, DamagedError
-from shadowq_tools.backup.manifest import Manifest
-from shadowq_tools.backup.new_records import confined, placed_anywhere, placed_as, renamed
+from shadowq_tools.backup.later_rights import confined, restricted
+from shadowq_tools.backup.new_records import dead_letter_queue, placed_anywhere, renamed
 from shadowq_tools.backup.repository import Repository
 from shadowq_tools.backup.restore_plan import Plan, ShardPlan, Wish, make_plan
 from shadowq_tools.backup.work import Work, always
@@ -56,6 +58,7 @@ class Restored(NamedTuple):
     """``queues``: the number of messages of each, by its new name. ``done_before``: by an earlier command.
 
     ``revoked``: the access keys and operators that are left out. ``owns_place``: the cluster may back up there.
+    ``restricted``: by a queue's new name, the attributes that differ from the backup's because of later records.
     """
 
     plan: Plan
@@ -64,10 +67,11 @@ class Restored(NamedTuple):
     access_records: int
     revoked: list[str]
     owns_place: bool
+    restricted: dict[str, list[str]]
 
 
 def restore(admin: AdminClient, repository: Repository, wish: Wish, work: Work, *, dry_run: bool = False) -> Restored:
-    """Raises BackupError, ClusterError."""
+    """Raises BackupError, ClusterError, ConsentError."""
     catalog = read_catalog(admin)
     try:
         restorer = _Restorer(admin, repository, wish, work, catalog)
@@ -99,11 +103,8 @@ class _Restorer:
         self._plan = plan = make_plan(repository, wish)
         self.backup = plan.manifest.number
         origins = {queue.name: queue.restored_from for queue in catalog.queues}
-        later, namesakes = list(repository.newest_first(after=self.backup)), defaultdict(list)
-        for queue in (*catalog.queues, *(queue for one in later for queue in (*one.queues, *one.placements))):
-            namesakes[queue.name].append(queue)
-        left = (queue for queue in plan.queues if origins.get(plan.names[queue.name]) != self._origin(queue))
-        self._left = [confined(queue, namesakes[queue.name]) for queue in left]
+        self._saved = {one.name: one for one in plan.queues if origins.get(plan.names[one.name]) != self._origin(one)}
+        self._left = self._as_allowed_now()
         self._ids = {queue.queue_id: f"{secrets.randbits(SESSION_BITS):016x}" for queue in self._left}
         self._chunks = [one for queue in self._left for shard in queue.shard_keys for one in plan.shards[shard].chunks]
         self._credentials: dict[str, Credential] = {}
@@ -112,9 +113,24 @@ class _Restorer:
         self._owns_place = True
         if wish.is_whole:
             record = succession.read_record(admin)
-            self._owns_place = succession.is_own([*later, plan.manifest][0], catalog, record)
+            self._owns_place = succession.is_own([*plan.later, plan.manifest][0], catalog, record)
             if not wish.without_keys:
-                self._plan_access(later, record)
+                self._plan_access(record)
+
+    def _as_allowed_now(self) -> list[QueueMetadata]:
+        backups = [self._plan.manifest, *self._plan.later]
+        whole, placed = defaultdict[str, list[QueueMetadata]](list), defaultdict[str, list[QueueMetadata]](list)
+        for queue in (*self._catalog.queues, *(queue for one in backups for queue in one.queues)):
+            whole[queue.name].append(queue)
+        for backup in backups:
+            for queue in backup.placements:
+                (whole if backup.has_rights else placed)[queue.name].append(queue)
+        queues = list(self._saved.values())
+        if holds(Move.RESTORE, Property.REGIONS, self._wish.without):
+            queues = [confined(one, whole[one.name] + placed[one.name]) for one in queues]
+        if holds(Move.RESTORE, Property.PROTECTION, self._wish.without):
+            queues = [restricted(one, whole[one.name]) for one in queues]
+        return queues
 
     def _origin(self, queue: QueueMetadata) -> str:
         return f"{self._plan.cut}/{queue.queue_id}"
@@ -135,6 +151,7 @@ class _Restorer:
                 "--queue, or other names with --suffix"
             )
         self._check_subscribers()
+        self._check_regions()
         self._reserve({"check": "1"})
         self._restore_access(check=1)
         if damaged := damaged_chunks(self._repository, manifest, set(self._chunks), self._work):
@@ -144,18 +161,24 @@ class _Restorer:
         """Access keys come last, so that clients cannot create a queue whose name is still to be restored."""
         names = [self._plan.names[queue.name] for queue in self._left]
         done_before = sorted(set(self._plan.names.values()) - set(names))
+        changes = {name: found for name, one in zip(names, self._left, strict=True) if (found := self._changes(one))}
+        added = len(self._credentials.keys() - self._catalog.access.credentials().keys())
+        done = Restored(self._plan, dict.fromkeys(names), done_before, added, self._skipped, self._owns_place, changes)
         if dry_run:
-            return Restored(self._plan, dict.fromkeys(names), done_before, 0, self._skipped, self._owns_place)
+            return done
         succession.repeat_revocations(self._admin, self._revoked, self._catalog)
         self._reserve({})
         counts = self._work.each("restoring", len(self._chunks), self._left, self._restore_queue, self._is_small)
-        queues, added = dict(zip(names, counts, strict=True)), self._restore_access(check=0)
-        return Restored(self._plan, {**queues}, done_before, added, self._skipped, self._owns_place)
+        return done._replace(queues=dict(zip(names, counts, strict=True)), access_records=self._restore_access(check=0))
+
+    def _changes(self, queue: QueueMetadata) -> list[str]:
+        before, after = (self._record(one).attributes for one in (self._saved[queue.name], queue))
+        return sorted({name for name, _ in before.items() ^ after.items()})
 
     def _reserve(self, query: CheckQuery) -> None:
         def reserve(queue: QueueMetadata) -> None:
             self._work.advance(1)
-            self._post(routes.RESTORE_RESERVE(query, encode(self._record(queue, queue))))
+            self._post(routes.RESTORE_RESERVE(query, encode(self._record(queue))))
 
         self._work.each("preparing", len(self._left), self._left, reserve, always)
 
@@ -170,7 +193,7 @@ class _Restorer:
         missing = {queue.name for queue in plan.manifest.queues}
         missing -= {*plan.names.values(), *catalog.restoring, *(queue.name for queue in catalog.queues)}
         for queue in self._left:
-            attributes = self._record(queue, queue).attributes
+            attributes = self._record(queue).attributes
             targets = {one.queue for one in subscribers_of(attributes.get(COPY_TO, ""))}
             targets.update(name for one in subscriptions_of(attributes) for name in (one.queue, one.fallback))
             if lacking := sorted(targets & missing):
@@ -179,8 +202,25 @@ class _Restorer:
                     "or restore it under another name with --as"
                 )
 
-    def _plan_access(self, later: list[Manifest], record: BackupRecord | None) -> None:
-        manifest, held = self._plan.manifest, self._catalog.access.credentials()
+    def _check_regions(self) -> None:
+        """Refuse a link whose target may store outside its source's regions, unless that was so in the backup."""
+        saved = {self._plan.names.get(queue.name, queue.name): queue for queue in self._plan.manifest.queues}
+        restored = {record.name: record for record in map(self._record, self._left)}
+        queues = {queue.name: queue for queue in self._catalog.queues} | restored
+        for source in queues.values():
+            for name in targets_in(source.attributes):
+                if name not in queues or restored.keys().isdisjoint((source.name, name)):
+                    continue
+                was_so = source.name in saved and name in saved and leaves_regions(saved[source.name], saved[name])
+                if not was_so and (regions := forbidden_regions(source, queues[name])):
+                    reason = (
+                        f"{name} could store messages of {source.name} in {', '.join(sorted(regions))}, outside its "
+                        "AllowedRegions: restore the queue alone, under another name"
+                    )
+                    refuse(Move.RESTORE, Property.REGIONS, self._wish.without, reason)
+
+    def _plan_access(self, record: BackupRecord | None) -> None:
+        manifest, later, held = self._plan.manifest, self._plan.later, self._catalog.access.credentials()
         self._revoked = set(self._catalog.access.revoked).union(*(one.access.revoked for one in (manifest, *later)))
         self._credentials = succession.still_valid(manifest, later, self._catalog, record, self._revoked)
         for key, one in manifest.access.credentials().items():
@@ -195,16 +235,13 @@ class _Restorer:
             for some in succession.in_requests(list(self._credentials.items()))
         )
 
-    def _record(self, queue: QueueMetadata, then: QueueMetadata) -> QueueMetadata:
-        """The new queue's record. ``then``: the former one at the time to which it goes back."""
-        record = renamed(replace(placed_as(then, queue), name=queue.name), self._plan.names)
+    def _record(self, queue: QueueMetadata) -> QueueMetadata:
+        """The new queue's record."""
+        record = renamed(queue, self._plan.names)
         record = placed_anywhere(record) if self._wish.anywhere else record
         return replace(
             record,
             queue_id=self._ids[queue.queue_id],
-            shards=queue.shards,
-            layout=queue.layout,
-            layout_number=queue.layout_number,
             restored_from=self._origin(queue),
             former_ids=(*queue.former_ids, queue.queue_id) if record.name == queue.name else (),
         )
@@ -213,16 +250,12 @@ class _Restorer:
 
     def _restore_queue(self, queue: QueueMetadata) -> int:
         """Returns how many messages it has."""
-        new, then, names = self._record(queue, queue), queue, self._plan.names
+        new, then, names, count = self._record(queue), self._saved[queue.name], self._plan.names, 0
         pairs = list(zip(queue.shard_keys, new.shard_keys, strict=True))
         for origin, shard in pairs:
             self._load(new.name, shard, self._plan.shards[origin])
         answers = [self._step(new.name, shard, ApplyEntries([])) for _, shard in pairs]
-        logged = max((answer.loaded.queue for answer in answers), key=lambda record: record.version)
-        if self._wish.at_ms is not None and logged.version:
-            then = decode_record(QueueMetadata, meta_key(queue.queue_id), logged.value)
-        record = self._record(queue, then)
-        own = {_dead_letter_queue(then): new.name} if _dead_letter_queue(record) == new.name else {}
+        own = {dead_letter_queue(then): new.name} if dead_letter_queue(new) == new.name else {}
         fallbacks = [one.fallback for one in subscriptions_of(then.attributes)]
         for (origin, shard), answer in zip(pairs, answers, strict=True):
             plan = self._plan.shards[origin]
@@ -230,15 +263,17 @@ class _Restorer:
                 raise BackupError(f"the nodes have lost a part of queue {new.name}")
             targets = {one: names[one] for one in (*answer.loaded.targets, *fallbacks) if one in names}
             command = Restore(origin, plan.cut, own | targets, "" if new.name == queue.name else new.name)
+            if self._catalog.version >= versions.WHOLE_MOVES:
+                command = replace(command, age_ms=max(0, answer.unix_ms - _resumed_unix_ms(answer, plan.unix_ms)))
             entry = restore_entry(answer, command, plan.unix_ms)
-            self._step(new.name, shard, ApplyEntries([entry]))
+            count += self._step(new.name, shard, ApplyEntries([entry])).loaded.messages
         now_ms = answers[-1].unix_ms
-        linked = set(targets_in(then.attributes))
+        linked = set(targets_in(queue.attributes))
         opened = (one for one in self._plan.manifest.queues if one.name in linked and queue.name not in one.closed_to)
         creators = {names.get(one.name, one.name): one.creator for one in opened}
-        published = RestoredQueue(**asdict(record), target_creators=creators)
+        published = RestoredQueue(**asdict(new), target_creators=creators)
         self._post(routes.RESTORE_PUBLISH({}, encode(replace(published, created_ms=now_ms, modified_ms=now_ms))))
-        return sum(answer.loaded.messages for answer in answers)
+        return count
 
     def _load(self, name: str, shard: ShardKey, plan: ShardPlan) -> None:
         checkpoint, count = plan.snapshot.checkpoint, 0
@@ -258,16 +293,16 @@ class _Restorer:
         return decode(self._post(routes.RESTORE_LOAD({"name": name, "shard": shard}, encode(step))), LoadAnswer)
 
 
-def _dead_letter_queue(queue: QueueMetadata) -> str:
-    policy = redrive_policy(queue.attributes.get("RedrivePolicy", ""))
-    return "" if policy is None else policy[0]
+def _resumed_unix_ms(answer: LoadAnswer, then_ms: int) -> int:
+    """Return the Unix time at which the shard's time has stopped."""
+    return max(answer.loaded.now_ms + answer.loaded.unix_offset_ms, then_ms)
 
 
 def restore_entry(answer: LoadAnswer, command: Restore, then_ms: int) -> LogEntry:
     """The last entry of a restored log, in an epoch of its own. For the shard, no time has passed since ``then_ms``."""
     loaded, attempt = answer.loaded, secrets.randbits(SESSION_BITS)
     epoch, seq = loaded.position.epoch + 1, loaded.position.seq + 1
-    now_ms = max(loaded.now_ms, then_ms - loaded.unix_offset_ms) if loaded.position.seq else answer.unix_ms
+    now_ms = _resumed_unix_ms(answer, then_ms) - loaded.unix_offset_ms if loaded.position.seq else answer.unix_ms
     operations = [Operation(0, 1, command)]
     entry = Entry(epoch, seq, now_ms, [Session(attempt, 0)], operations, [], attempt, answer.unix_ms - now_ms)
     return LogEntry(epoch, seq, encode(entry), attempt)

@@ -11,11 +11,15 @@ from fnmatch import fnmatchcase
 from itertools import islice
 from typing import NamedTuple
 
-from distribution_manager.core.etcd.records import QueueMetadata
+from msgspec.structs import replace
+
+from distribution_manager.core.etcd.records import QueueMetadata, decode_record, meta_key
 from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
+from shadow_nodes.core.machine.checkpoints.rows import decode_header
 from shadowq.now import utc_text
-from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.commands import Configure, ShardKey, decode_entry
 from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS
+from shadowq.protocol.moves import NO_CONSENT, Consent
 from shadowq.protocol.topics import TOPIC_PREFIX, is_topic
 from shadowq_tools.backup.consistent_cut import consistent_cut, effects_in, seq_at
 from shadowq_tools.backup.errors import BackupError, DamagedError
@@ -31,6 +35,7 @@ class Wish(NamedTuple):
 
     ``name``: the new name of the only queue. ``anywhere``: without what the queues say about their placement.
     ``revive``: patterns of access keys and operators that are restored although they were revoked.
+    ``without``: see protocol/moves.py. ``skip_damaged``: go on without the later backups that cannot be read.
     """
 
     backup: int | None = None
@@ -42,6 +47,8 @@ class Wish(NamedTuple):
     without_keys: bool = False
     only_keys: bool = False
     revive: tuple[str, ...] = ()
+    without: Consent = NO_CONSENT
+    skip_damaged: bool = False
 
     @property
     def is_whole(self) -> bool:
@@ -63,7 +70,10 @@ class ShardPlan(NamedTuple):
 
 
 class Plan(NamedTuple):
-    """``names``: the new name of each of ``queues``, by its former one."""
+    """``queues``: their records at that time. ``names``: the new name of each, by its former one.
+
+    ``later``: the backups after this one, the newest first.
+    """
 
     manifest: Manifest
     cut: str
@@ -71,17 +81,27 @@ class Plan(NamedTuple):
     names: dict[str, str]
     shards: dict[ShardKey, ShardPlan]
     warnings: list[str]
+    later: list[Manifest]
 
 
 def make_plan(repository: Repository, wish: Wish) -> Plan:
     """Raises BackupError."""
-    at_ms = wish.at_ms
+    at_ms, damage = wish.at_ms, dict[str, None]()
+
+    def damaged(error: DamagedError) -> None:
+        if not wish.skip_damaged:
+            raise BackupError(
+                f"{error}, and may have revoked keys or withdrawn rights, so nothing is restored: put a good copy "
+                "there, or consent with --skip-damaged"
+            ) from error
+        damage[f"{error}: repeat the revocations and the changes of rights that only this backup knew"] = None
+
     if at_ms is None:
         manifest, deleted = _numbered(repository, wish.backup), dict[str, str]()
         cut, present = manifest.cut, manifest.queues
         shards = {shard: _at_end(manifest, shard) for shard in manifest.shards}
     else:
-        manifest, deleted = _first_after(repository, at_ms)
+        manifest, deleted = _first_after(repository.newest_first(damaged=damaged), at_ms)
         cut, present = f"{manifest.cut}@{at_ms}", [queue for queue in manifest.queues if queue.created_ms <= at_ms]
         shards = _at_time(repository, manifest, at_ms, cut)
     for pattern in wish.queues:
@@ -94,14 +114,37 @@ def make_plan(repository: Repository, wish: Wish) -> Plan:
                 f"no backup has the log of queue {queue.name} at that time: choose a backup with --backup "
                 f"({manifest.number} is the next one), or other queues with --queue"
             )
-    warnings = [one for one in manifest.warnings if _concerns(one, wish)]
+    if at_ms is not None:
+        queues = [_record_at(repository, queue, shards[queue.home]) for queue in queues]
+    later = list(repository.newest_first(manifest.number, damaged))
+    warnings = [*damage, *(one for one in manifest.warnings if _concerns(one, wish))]
     warnings += _withheld(repository, [one for one in manifest.withheld if _is_wanted(one, wish)])
     warnings += [text for name, text in deleted.items() if _is_wanted(name, wish)]
     if not (present or wish.only_keys):
         others = (one.number for one in repository.newest_first() if one.queues)
         warnings += [f"backup {manifest.number} has no queues: try --backup {one}" for one in islice(others, 1)]
     names = _names(queues, wish)
-    return Plan(manifest, cut, queues, names, shards, [*warnings, *_without_subscribers(queues, names, present)])
+    warnings += _without_subscribers(queues, names, present)
+    return Plan(manifest, cut, queues, names, shards, warnings, later)
+
+
+def _record_at(repository: Repository, queue: QueueMetadata, home: ShardPlan) -> QueueMetadata:
+    """Return the newest record that the log has at that time. The shards stay those of the backup."""
+    if queue.modified_ms + CLOCK_SKEW_MAX_MS < home.unix_ms:
+        return queue
+    logged = [decode_header(repository.rows(chunk)[0][2]).queue for chunk in home.snapshot.chunks[:1]]
+    logged += [
+        operation.command.queue
+        for piece in home.log
+        for item in repository.entries(piece)
+        if item.seq <= home.end_seq
+        for operation in decode_entry(item.data).operations
+        if isinstance(operation.command, Configure)
+    ]
+    records = (decode_record(QueueMetadata, meta_key(queue.queue_id), one.value) for one in logged if one.version)
+    own = (one for one in records if one.queue_id == queue.queue_id)  # A restored log begins with another queue's.
+    then = max(own, key=lambda one: one.version, default=queue)
+    return replace(then, shards=queue.shards, layout=queue.layout, layout_number=queue.layout_number)
 
 
 def _without_subscribers(
@@ -151,10 +194,10 @@ def _numbered(repository: Repository, number: int | None) -> Manifest:
     return repository.manifest(number or numbers[-1])
 
 
-def _first_after(repository: Repository, at_ms: int) -> tuple[Manifest, dict[str, str]]:
+def _first_after(manifests: Iterator[Manifest], at_ms: int) -> tuple[Manifest, dict[str, str]]:
     """The first backup after that time; and what to say of the queues that only the backup before it has."""
-    manifests = map(repository.manifest, reversed(repository.numbers()))
-    found = next(manifests)
+    if (found := next(manifests, None)) is None:
+        raise BackupError("there is no intact backup: check the repository's location, and see shadowq backup check")
     if found.unix_ms < at_ms:
         newest = f"the newest backup is of {utc_text(found.unix_ms)}, before that time"
         raise BackupError(f"{newest}: run shadowq backup create first, or omit --at")

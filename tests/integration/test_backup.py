@@ -26,7 +26,7 @@ from shadowq.protocol.commands import Accept, Settle, decode_entry
 from shadowq.telemetry.logs import time_text
 from shadowq_tools.backup import shard_copier
 from shadowq_tools.backup.create import read_catalog
-from shadowq_tools.backup.repository import chunk_name, writing
+from shadowq_tools.backup.repository import chunk_name, manifest_name, writing
 from shadowq_tools.backup.restore_plan import SHARDS_APART_MS_MAX
 from shadowq_tools.backup.shard_copier import ShardCopier
 from shadowq_tools.cli.recovery.recover_import import import_files
@@ -205,6 +205,87 @@ def test_no_restore_puts_a_queue_into_a_region_that_was_forbidden_since(
     assert (queues.attributes("old")["AllowedRegions"], queues.bodies("old")) == ("far", ["x"])
 
 
+def has(place: Place, text: bytes) -> bool:
+    """Whether the newest backup, with all others pruned, has the text."""
+    place.backup("prune", "--keep-last", 1)
+    return any(text in place.repository.read(chunk_name(chunk)) for chunk in place.repository.chunks())
+
+
+@pytest.mark.parametrize("ending", ["--erase", "--keep=none", "--keep=1s"])
+def test_a_new_backup_lacks_what_has_left_the_history(
+    cluster: LocalCluster, queues: Queues, place: Place, ending: str
+) -> None:
+    """The manager that got the message confirms no later operation, so the shard still keeps that result."""
+
+    def backed_up_without_it() -> bool:
+        return place.backup("create") and not has(place, b"SECRET")
+
+    queues.create("q")
+    place.backup("create")
+    queues.send("q", "SECRET")
+    far, url = client(cluster, "far"), queues.sqs.get_queue_url(QueueName="q")["QueueUrl"]
+    (message,) = far.receive_message(QueueUrl=url, WaitTimeSeconds=20)["Messages"]
+    queues.call("delete_message", "q", ReceiptHandle=message["ReceiptHandle"])
+    queues.send("q", "waits")
+    assert not backed_up_without_it()
+    shadowq("history", "q", ending, "--yes", *place.cluster)
+    assert until(backed_up_without_it) if ending == "--keep=1s" else backed_up_without_it()
+    until(lambda: place.backup("create")["written_bytes"] < 2_000)
+    assert (place.restore("--as", "old")["queues"], queues.bodies("old")) == ({"old": 1}, ["waits"])
+
+
+@pytest.mark.parametrize("witness", ["cluster", "backup", "pruned backup", "backup after --at"])
+def test_a_restore_gives_no_right_back(queues: Queues, place: Place, witness: str) -> None:
+    def rights(name: str) -> set[str]:
+        return queues.attributes(name).keys() & {"Policy", "CopyTo"}
+
+    queues.create("reader")
+    queues.create("q", CopyTo="reader")
+    queues.call("add_permission", "q", Label="partner", AWSAccountIds=["1" * 12], Actions=["ReceiveMessage"])
+    when = ("--backup", place.backup("create")["backup"])
+    if witness == "backup after --at":
+        time.sleep(0.3 + SHARDS_APART_MS_MAX / 1000)  # The backup's snapshot must be older than that time.
+        when = ("--at", datetime.now(UTC).isoformat())
+        time.sleep(0.3)
+    queues.call("remove_permission", "q", Label="partner")
+    queues.call("set_queue_attributes", "q", Attributes={"CopyTo": ""})
+    if witness != "cluster":
+        place.backup("create")
+        queues.call("delete_queue", "q")
+    if witness == "pruned backup":
+        for _ in range(2):
+            place.backup("create")
+        for number in 2, 3:
+            (place.path / manifest_name(number)).unlink()
+    for more in ("--dry-run",), ():
+        assert place.restore(*when, "--suffix=2", *more)["restricted"] == {"q2": ["CopyTo", "Policy"]}
+    assert place.restore(*when, "--suffix=3", "--without", "protection")["restricted"] == {}
+    assert (rights("q2"), rights("q3")) == (set(), {"Policy", "CopyTo"})
+
+
+def test_a_restore_links_no_queue_to_one_that_has_left_its_regions(queues: Queues, place: Place) -> None:
+    queues.create("mail", AllowedRegions="near,far")
+    queues.create("q", AllowedRegions="near,far", CopyTo="mail")
+    place.backup("create", "--place-region", "any")
+    for name in "q", "mail":
+        queues.call("delete_queue", name)
+    queues.create("mail")
+    assert "add --without regions" in place.restore("--queue", "q", status=1)
+    assert place.restore("--queue", "q", "--without", "regions")["queues"] == {"q": 0}
+
+
+def test_a_damaged_later_backup_is_skipped_only_with_consent(queues: Queues, place: Place) -> None:
+    queues.create("q", "x")
+    for _ in range(2):
+        place.backup("create")
+    (place.path / manifest_name(2)).write_bytes(b"damaged")
+    for what in ("--only-keys",), ("--as", "old"):
+        assert "consent with --skip-damaged" in place.restore("--backup", 1, *what, status=1)
+    assert queues.names() == ["q"]
+    done = place.restore("--backup", 1, "--as", "old", "--skip-damaged", status=3)
+    assert (done["queues"], "00000002 is damaged" in done["warnings"][0]) == ({"old": 1}, True)
+
+
 def test_a_queue_knows_its_former_ids_after_restores_but_its_copy_does_not(
     cluster: LocalCluster, queues: Queues, place: Place
 ) -> None:
@@ -229,7 +310,8 @@ def test_revocations_outlast_restores_unless_they_are_named(cluster: LocalCluste
     done = place.restore("--only-keys")
     assert (done["access_records"], done["revoked"]) == (0, [key, "ann"])
     admin.add_operator("ann", {"role": "look", "token_sha256": "1" * 64})
-    assert place.restore("--only-keys", "--revive", key)["access_records"] == 1
+    for more in ("--dry-run",), ():
+        assert place.restore("--only-keys", "--revive", key, *more)["access_records"] == 1
     place.backup("create")
     place.backup("create")
     assert place.repository.manifest(3).access.credentials().keys() == {f"keys/{key}", "operators/ann"}
@@ -334,6 +416,32 @@ def test_times_of_tasks_that_have_come_since_the_backup_count(queues: Queues, pl
     place.restore("--suffix=-2")
     assert queues.bodies("jobs-2") == ["delay-until"]
     assert (until(lambda: queues.bodies("dead-2")), queues.bodies("dead")) == (["expires-at"], [])
+
+
+def test_a_restored_task_keeps_what_its_send_has_promised(queues: Queues, place: Place) -> None:
+    def send(queue: str, body: str, **options: str) -> str:
+        named = {f"shadowq.{name.replace('_', '-')}": text for name, text in options.items()}
+        typed = {name: {"DataType": "String", "StringValue": text} for name, text in named.items()}
+        return str(queues.call("send_message", queue, MessageBody=body, MessageAttributes=typed)["MessageId"])
+
+    def status(queue: str, task: str) -> Any:
+        found = queues.call("get_queue_attributes", queue, AttributeNames=[f"Status.{task}"])
+        return json.loads(found["Attributes"][f"Status.{task}"])
+
+    queues.create("q", StatusRetentionSeconds="600")
+    charge = send("q", "charge", unique_key="17")
+    send("q", "ship", after=charge)
+    send("q", "urgent", priority="5")
+    send("q", "reminder", name="reminder", delay_seconds="86400")
+    harmful = send("q", "harmful")
+    shadowq("messages", "delete", "q", "--id", harmful, "--yes", *place.cluster)
+    place.backup("create")
+    assert place.restore("--as", "old")["queues"] == {"old": 4}
+    assert (send("old", "again", unique_key="17"), status("old", harmful)["state"]) == (charge, "cancelled")
+    assert status("old", "reminder") == status("q", "reminder")
+    urgent, first = queues.receive("old")
+    queues.call("delete_message", "old", ReceiptHandle=first["ReceiptHandle"])
+    assert [urgent["Body"], first["Body"], *queues.bodies("old")] == ["urgent", "charge", "ship"]
 
 
 def test_a_point_in_time_has_the_messages_and_attributes_of_then(queues: Queues, place: Place) -> None:
@@ -442,6 +550,7 @@ def test_tasks_are_restored_and_copies_go_only_to_subscribers_that_are_restored_
     queues.send("our-orders2", "after")
     until(lambda: held(cluster, "our-audit2") == 2 and held(cluster, "our-orders2") == 0)
     assert (queues.bodies("our-audit2"), held(cluster, "our-audit"), held(cluster, "live")) == (["before"], 1, 1)
+    assert place.restore("--queue", "our-orders", "--as", "alone")["queues"] == {"alone": 0}, "its copy is dropped"
 
 
 def test_damage_a_wrong_key_and_a_wrong_version_change_nothing(

@@ -11,6 +11,7 @@ from typing import Any
 from shadowq.client.admin import Record
 from shadowq.now import utc_text
 from shadowq.protocol.limits import MIB
+from shadowq.protocol.moves import Move, Property, consent_in, guarded
 from shadowq.text.tables import table
 from shadowq.text.terminal import FAILED, fail, notify
 from shadowq_tools.backup import check_and_prune, etcd_snapshots
@@ -119,6 +120,10 @@ def _add_restore(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "--revive", action="append", default=[], metavar="NAME", help="also this revoked key or operator; as --queue"
     )
+    text = f"ignore what the queues were denied since: {', '.join(one.value for one in guarded(Move.RESTORE))}"
+    command.add_argument("--without", action="append", default=[], metavar="PROPERTY", help=text)
+    text = "go on although a later backup, which may have withdrawn rights, is damaged"
+    command.add_argument("--skip-damaged", action="store_true", help=text)
     keys = command.add_mutually_exclusive_group()
     keys.add_argument("--without-keys", action="store_true", help="skip access keys and operators")
     keys.add_argument("--only-keys", action="store_true", help="restore only access keys and operators, and no queue")
@@ -327,6 +332,8 @@ def run_restore(options: argparse.Namespace) -> int:
         options.without_keys,
         options.only_keys,
         tuple(options.revive),
+        consent_in(",".join(options.without + [Property.REGIONS.value] * options.anywhere), Move.RESTORE),
+        options.skip_damaged,
     )
     options.goes_on = GO_ON
     with _working() as work:
@@ -336,6 +343,8 @@ def run_restore(options: argparse.Namespace) -> int:
     lines += [f"  {name}" if count is None else f"  {name}: {count:,} messages" for name, count in done.queues.items()]
     lines += [f"  {name}: unchanged, since it was restored before" for name in done.done_before]
     lines += [f"  access keys and operators: {done.access_records}"] if done.access_records or wish.only_keys else []
+    lines += [f"{name} follows later changes of {_listed(changes)}" for name, changes in done.restricted.items()]
+    lines += ["--without protection, or --without regions, overrides that"] if done.restricted else []
     if done.revoked:
         lines.append(f"left out, since they were revoked (--revive NAME overrides that): {_listed(done.revoked)}")
     if not done.owns_place:
@@ -349,6 +358,7 @@ def run_restore(options: argparse.Namespace) -> int:
         "restored_before": done.done_before,
         "access_records": done.access_records,
         "revoked": done.revoked,
+        "restricted": done.restricted,
         "warnings": done.plan.warnings,
         "dry_run": options.dry_run,
     }

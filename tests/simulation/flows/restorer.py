@@ -28,7 +28,7 @@ from shadowq.protocol.ids import SESSION_BITS
 from shadowq.protocol.node_messages import Position
 from shadowq_tools.backup import restore
 from shadowq_tools.backup.consistent_cut import consistent_cut
-from shadowq_tools.backup.new_records import renamed
+from shadowq_tools.backup.new_records import dead_letter_queue, renamed
 from tests.cluster.loop import MS
 from tests.simulation.node_process import NodeProcess
 
@@ -156,7 +156,7 @@ class _QueueRestore:
     def _last_entry(self, node: NodeProcess, replica: Replica) -> LogEntry:
         answer, name = LoadAnswer(node.now().clock_ms, _loaded(replica)), self.queue.name
         targets = {one: self._names[one] for one in answer.loaded.targets if one in self._names}
-        own = {restore._dead_letter_queue(self.former): name} if restore._dead_letter_queue(self.queue) == name else {}
+        own = {dead_letter_queue(self.former): name} if dead_letter_queue(self.queue) == name else {}
         command = Restore(self.former.home, self._cut, own | targets, name)
         with patch.object(restore, "secrets", SimpleNamespace(randbits=self._world.random.getrandbits)):
             return restore.restore_entry(answer, command, self._then_ms)

@@ -7,13 +7,14 @@ import json
 import pytest
 from msgspec.structs import replace
 
+from distribution_manager.access.policy import AccessRequest, Decision, read_policy
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.queue_config.queue_attributes import redrive_policy
 from distribution_manager.core.queue_config.schedule_attributes import running_schedules
 from distribution_manager.core.queue_config.shard_layout import conflict
 from distribution_manager.core.queue_config.topic_attributes import Subscription, subscriptions_of
 from distribution_manager.service.task_attribute_validation import check_combination
-from shadowq_tools.backup.new_records import confined, placed_as, renamed
+from shadowq_tools.backup.new_records import renamed
 from tests.cluster.virtual_cluster import World
 
 POLICY = json.dumps({"deadLetterTargetArn": "arn:aws:sqs:us-east-1:000000000000:dead", "maxReceiveCount": 3})
@@ -67,38 +68,18 @@ def test_a_policy_tells_a_topic_from_a_queue_of_the_same_name(names: dict[str, s
     assert queue.attributes == {"Policy": policy.format("new", topic)}
 
 
-def test_an_earlier_time_keeps_the_regions_that_are_allowed_since() -> None:
-    then = QueueMetadata("0" * 16, "q", {"PreferredPrimaryRegion": "us", "DelaySeconds": "5"})
-    later = QueueMetadata("0" * 16, "q", {"AllowedRegions": "eu"})
-    assert placed_as(then, later).attributes == {"AllowedRegions": "eu", "DelaySeconds": "5"}
-    assert placed_as(later, then) == later
+@pytest.mark.parametrize("element", ["Resource", "NotResource"])
+@pytest.mark.parametrize("pattern", ["arn:aws:sqs:*:*:pay*", "*roll", "arn:aws:sqs:*:payroll", "*-old", "*", "*:x"])
+def test_a_policy_says_of_the_copy_what_it_said_of_the_original(element: str, pattern: str) -> None:
+    def decision(queue: QueueMetadata) -> Decision:
+        request = AccessRequest("ann", "1", "ReceiveMessage", f"arn:aws:sqs:r:1:{queue.name}")
+        return read_policy(queue.attributes["Policy"]).decide(request, dict)
+
+    deny = {"Effect": "Deny", "Principal": "*", "Action": "sqs:*", element: pattern}
+    queue = QueueMetadata("1", "payroll", {"Policy": json.dumps({"Statement": deny})})
+    assert decision(renamed(queue, {"payroll": "wages-old"})) is decision(queue)
 
 
-SAME, NAMESAKE = {"version": 6}, {"queue_id": "new", "created_ms": 1}
-
-
-@pytest.mark.parametrize(
-    ("saved", "later", "wanted"),
-    [
-        ("", [("a", SAME)], "a"),
-        ("a b", [("a", SAME)], "a"),
-        ("a", [("b", SAME)], "b"),
-        ("a", [("", SAME)], "a"),
-        ("a", [("a b", SAME)], "a"),
-        ("a", [("b", {"version": 4})], "a"),
-        ("a", [("c", {"version": 7}), ("b", SAME)], "c"),
-        ("a b", [("a", SAME), ("a b", {"version": 7})], "a b"),
-        ("", [("a", SAME), ("a b", {"version": 7})], "a b"),
-        ("a", [("b", SAME), ("a b", {"version": 7})], "a"),
-        ("", [("a", SAME), ("", NAMESAKE)], "a"),
-        ("", [("b", NAMESAKE)], "b"),
-        ("a", [("b", NAMESAKE)], "a"),
-        ("a", [("b", NAMESAKE | {"former_ids": ("old", "between")})], "b"),
-        ("a", [("b", NAMESAKE | {"restored_from": "cut/old"})], "b"),
-    ],
-)
-def test_a_restore_follows_later_regions(saved: str, later: list[tuple[str, dict]], wanted: str) -> None:
-    def record(regions: str, fields: dict) -> QueueMetadata:
-        return replace(QueueMetadata("old", "q", {"AllowedRegions": regions} if regions else {}, version=5), **fields)
-
-    assert confined(record(saved, {}), [record(*one) for one in later]) == record(wanted, {})
+def test_the_consent_to_an_export_covers_the_targets_new_name() -> None:
+    queue = QueueMetadata("1", "q", {"RedrivePolicy": POLICY, "AllowedExports": "dead"})
+    assert renamed(queue, {"q": "q2", "dead": "dead2"}).attributes["AllowedExports"] == "dead,dead2"
