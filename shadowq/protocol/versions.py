@@ -30,6 +30,8 @@ DATED_ROWS = 7
 """Deduplication counts from a row's insert, and shards tell which rows they may have had (commands/relayed_rows.py)."""
 WHOLE_MOVES = 7
 """Dead letters, redrives and moves follow the table in moves.py, and a returning task waits for its unique key."""
+ERASED_STATUSES = 7
+"""An erasure of the history also removes the statuses of tasks that have ended (tasks/ended_tasks.py)."""
 
 
 class WrongReleaseError(ProtocolError):

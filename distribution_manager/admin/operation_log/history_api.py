@@ -3,7 +3,8 @@
 from distribution_manager.admin.handlers import Handlers
 from distribution_manager.admin.operation_log.log_api import LOG_ERRORS, author
 from distribution_manager.admin.operation_log.log_reader import horizon_ms
-from distribution_manager.admin.route_dispatch import Call, handles
+from distribution_manager.admin.queues.administrators import administrator
+from distribution_manager.admin.route_dispatch import Call, RefusalError, handles
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.queue_config.history_attributes import HISTORY, history_ms
 from distribution_manager.service.errors import InvalidAttributeError
@@ -12,6 +13,8 @@ from shadowq.admin import routes
 from shadowq.admin.log import QueueHistory, SetHistoryQuery
 from shadowq.admin.queues import QueueQuery
 from shadowq.protocol.commands import EraseHistory
+from shadowq.protocol.task_options import STATUS_RETENTION
+from shadowq.protocol.versions import ERASED_STATUSES
 
 
 class HistoryApi(Handlers):
@@ -22,14 +25,26 @@ class HistoryApi(Handlers):
     @handles(routes.SET_HISTORY, {**LOG_ERRORS, InvalidAttributeError: (400, "{}")})
     async def _set(self, call: Call[SetHistoryQuery]) -> QueueHistory:
         queue = self._known_queue(call.query["queue"])
-        await self._queues.change_queue(queue, author(), {HISTORY: call.query["seconds"]})
+        after = await self._queues.change_queue(queue, administrator()[0], {HISTORY: call.query["seconds"]})
+        if history_ms(after.attributes) == 0 != history_ms(queue.attributes):
+            await self._erase_shards(after)
         return await self._history(await self._queues.read_again(queue))
 
     @handles(routes.ERASE_HISTORY, LOG_ERRORS)
     async def _erase(self, call: Call[QueueQuery]) -> QueueHistory:
         queue = self._known_queue(call.query["queue"])
-        await together(self._queues.execute(queue, shard, EraseHistory(), author()) for shard in queue.shard_keys)
+        await self._erase_shards(queue)
         return await self._history(queue)
+
+    async def _erase_shards(self, queue: QueueMetadata) -> None:
+        keeps_statuses = STATUS_RETENTION in queue.attributes and self._core.env.version < ERASED_STATUSES
+        await together(self._queues.execute(queue, shard, EraseHistory(), author()) for shard in queue.shard_keys)
+        if keeps_statuses:
+            raise RefusalError(
+                409,
+                "its log is erased, but the statuses and results of its tasks are not: run shadowq upgrade --finish, "
+                f"and then shadowq history {queue.name} --erase",
+            )
 
     async def _history(self, queue: QueueMetadata) -> QueueHistory:
         period_ms, start_ms = history_ms(queue.attributes), await horizon_ms(self._core, self._peers, queue)

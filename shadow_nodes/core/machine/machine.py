@@ -196,6 +196,11 @@ class Machine:
         return self._base.accepted.last_of(source)
 
     @property
+    def is_erasing(self) -> bool:
+        """Its rows still have statuses that an erasure hides."""
+        return self._base.task_mode and self._base.index.erasure.count > 0
+
+    @property
     def eventful_unix_ms(self) -> int:
         """No applied entry after this time has events."""
         return self._eventful_ms or self._base.now_ms + self.unix_offset_ms
@@ -362,6 +367,7 @@ class Machine:
                     return Refused(Refusal.FULL)
                 return sending.undo(state, command, session, counter, self.applied.seq + 1)
             case EraseHistory():
+                ended_tasks.begin_erasure(state)
                 state.accepted.take(ERASED, self.applied.seq + 1, state.now_ms)
             case Accept(after=int(after)):
                 if command.messages and size_limits.is_reached(state):

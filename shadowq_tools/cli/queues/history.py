@@ -21,6 +21,7 @@ from shadowq_tools.cli.confirmation import add_yes, confirm
 from shadowq_tools.cli.monitoring.operation_log import add_partial, add_range_command, range_of
 from shadowq_tools.cli.progress import ProgressBar
 
+RESULTS_GO: Final = "The statuses and results of finished tasks go too."
 LEFT_OUT: Final = {
     "waiting": "that are still in the queue (--waiting takes them too)",
     "cancelled": "that were cancelled",
@@ -101,12 +102,13 @@ def run_history(options: argparse.Namespace) -> None:
     client, queue = admin_client(options), options.queue
     history = client.call(routes.HISTORY({"queue": queue}))
     if options.erase:
-        confirm(options, f"This erases the whole history of {queue}. No earlier delete can be undone afterwards.")
+        confirm(options, f"This erases the whole history of {queue}. No earlier delete can be undone. {RESULTS_GO}")
         history = client.call(routes.ERASE_HISTORY({"queue": queue}))
     elif options.keep is not None:
         kept_s = HISTORY_SECONDS_DEFAULT if history["seconds"] is None else history["seconds"]
         if int(options.keep or HISTORY_SECONDS_DEFAULT) < kept_s:
-            confirm(options, f"This shortens the history of {queue}, and erases what is older.")
+            text = f"This shortens the history of {queue}, and erases what is older."
+            confirm(options, f"{text} {RESULTS_GO}" if options.keep == "0" else text)
         history = client.call(routes.SET_HISTORY({"queue": queue, "seconds": options.keep}))
     if options.keep and history["seconds"] != int(options.keep):
         notify("the topic's ArchivePolicy is longer, and applies until it is set to {}")

@@ -19,7 +19,25 @@ def look_up(state: State, reference: str, group_id: str) -> Task | Status | None
     if key is not None:
         return index.tasks[key]
     ended = index.ended.get(message_id)
+    if ended is not None and awaits_erasure(state, *ended):
+        return None if first_reader(state, message_id) is None else without_texts(ended[1])
     return None if ended is None else ended[1]
+
+
+def awaits_erasure(state: State, since_ms: int, status: Status) -> bool:
+    """A step of the clocks can move the status's time, and a review its ``since_ms``. So the earlier one counts."""
+    erased_ms = state.index.erasure.first()
+    return erased_ms is not None and min(since_ms, status.unix_ms - state.unix_offset_ms) <= erased_ms
+
+
+def without_texts(status: Status) -> Status:
+    """The reason of a task that has moved says whether its dependents may run."""
+    return replace(status, reason=status.reason * (status.phase is Phase.MOVED), progress="", failures=())
+
+
+def first_reader(state: State, message_id: str) -> str | None:
+    edge = state.index.readers.after((message_id, ""))
+    return edge[1] if edge is not None and edge[0] == message_id else None
 
 
 def describe(state: State, command: Describe) -> Statuses:

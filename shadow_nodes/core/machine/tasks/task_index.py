@@ -20,7 +20,7 @@ from shadowq.protocol.value import Value
 TEXTS_PER_PAGE_MAX = 16
 """Progress and results are long."""
 
-FORMER_TREES = {2: 19, 3: 20, 4: 20, 5: 23}
+FORMER_TREES = {2: 19, 3: 20, 4: 20, 5: 23, 6: 25}
 """How many trees the index had at each version."""
 
 Timer = tuple[int, int]
@@ -112,7 +112,7 @@ class Group(msgspec.Struct, array_like=True, gc=False):
 class TaskIndex:
     """For the plain fields, see IndexRow."""
 
-    def __init__(self, rows: RowReader, stored: IndexRow) -> None:
+    def __init__(self, rows: RowReader, stored: IndexRow) -> None:  # noqa: PLR0915 (one line for each part)
         self.pages = Pages(rows, stored.next_page)
         self.load = stored.load
         self.offer = stored.offer
@@ -165,6 +165,10 @@ class TaskIndex:
         """(id of a task, name of a send that has duplicated it)"""
         self.latecomers = self._tree(Page[int, MessageRow])
         """These are no tasks, and need no task mode: see disk_tail.py."""
+        self.erasure = self._tree(Page[int, str])
+        """While statuses are being erased: the erasure's time, and the id of the last one that it has come to."""
+        self.erased = self._tree(Page[str, bool])
+        """The ids of erased statuses that stay for their ``readers``."""
 
         for tree, (root, count) in zip(self.trees, stored.trees, strict=False):
             tree.root, tree.count = root, count

@@ -95,6 +95,7 @@ def after_entry(state: State, entry: Entry) -> None:
         if index.reviewed is not None:
             priority_order.arrange(state, index.groups[index.reviewed])
     retiming.retime_some(state, budget)
+    ended_tasks.erase_some(state, budget)
     if index.is_empty and not (enqueue.adopts_all(state) or state.settings.rules.concern_all_messages):
         state.task_mode = False
     index.pages.release()
@@ -130,7 +131,7 @@ def with_tasks(state: State, plain: Summary, now_ms: int) -> Summary:
     returned, woken = _count_due(index.flights, now_ms), _count_due(index.delays, now_ms)
     timer_ms = _earliest(_first_ms(index.flights), _first_ms(index.delays), _first_ms(index.group_timers))
     unfinished = enqueue.adopts_all(state) or _may_release(state) or index.reviewed is not None
-    unfinished |= index.retimed is not None
+    unfinished |= index.retimed is not None or index.erasure.count > 0
     ready = min(plain.ready + index.offer, state.room_for_tasks(now_ms))
     oldest = index.ages.first()
     retention_ms = state.expiry_tick_ms(None if oldest is None else oldest[0])
