@@ -2,7 +2,8 @@
 
 Model: the replicas that keep the most are trimmed to an even share of the budget. A replica that began with a snapshot
 copies the log before that from its peers, newest first, while it serves.
-Invariant: history leaves FREE_SHARE_MIN of the disk to live messages, apart from the log that replicas catch up from.
+Invariant: beyond BUDGET_BYTES_MIN, history leaves FREE_SHARE_MIN of the disk to live messages. Only the log that a copy
+or a hold needs exceeds the budget. The file HOLDS has the holds, so that they outlast a restart.
 """
 
 import asyncio
@@ -23,22 +24,30 @@ from prometheus_client.registry import Collector
 from shadow_nodes.capacity.disk_and_cpu_meter import DiskSpace
 from shadow_nodes.config import HISTORY_BYTES_DEFAULT_MAX, NodeSettings
 from shadow_nodes.core import history
+from shadow_nodes.core.history_holds import Leases
 from shadow_nodes.core.machine.checkpoints.rows import queue_name
 from shadow_nodes.core.memory_budget import even_share
 from shadow_nodes.core.replica import Replica
 from shadow_nodes.group_commit_driver import NodeDriver
+from shadow_nodes.storage.data_directory import write_durably
 from shadow_nodes.transfer.record_repair import with_crc, without_crc
 from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.answers import decode_msgpack
 from shadowq.protocol.commands import encode
 from shadowq.protocol.errors import DamagedError, NoRoomError, ProtocolError
 from shadowq.protocol.history import Earlier, Search, Searched
-from shadowq.protocol.limits import TROUBLED_SHARDS_MAX
+from shadowq.protocol.limits import MIB, TROUBLED_SHARDS_MAX
 from shadowq.protocol.node_messages import Position
 from shadowq.runtime.slices import one_by_one
 
 ROUND_SECONDS = 1.0
 DISK_SHARE_DEFAULT, FREE_SHARE_MIN = 0.2, 0.2
+BUDGET_BYTES_MIN = 256 * MIB
+"""A disk that is merely well filled shrinks the budget no further. A nearly full one drops all history."""
+UNSEEN_DISK_BUDGET_BYTES = 1024 * MIB
+HELD_FREE_BYTES_MIN, HELD_BUDGETS_MAX = 1024 * MIB, 4
+"""Holds leave this much free, or FREE_SHARE_MIN of a small disk. On an unseen one, they take so many budgets."""
+HOLDS = "holds"
 CHECKS_PER_PERIOD, CHECK_MS_MIN, CHECK_MS_MAX = 64, 5_000, 600_000
 COPIES_MAX = 8
 ANSWER_SECONDS_MAX = 20.0
@@ -70,6 +79,7 @@ class HistoryRetention(Collector):
         self._peers, self._disk_space = peers, disk_space
         self._checks: dict[Replica, _Check] = {}
         self._kept_bytes = self._budget_bytes = 0
+        self._saved_holds = encode({})
 
     def add_to(self, app: web.Application) -> None:
         app.router.add_post("/replica/{queue}/{shard}/search", self._search)
@@ -77,9 +87,23 @@ class HistoryRetention(Collector):
 
     # --- budget and expiry -----------------------------------------------------------------------------------------
 
+    def start(self) -> None:
+        """Call it before the node takes entries."""
+        with suppress(OSError, ProtocolError):
+            self._saved_holds = (self._settings.data / HOLDS).read_bytes()
+            self._core.holds.leases = decode_msgpack(self._saved_holds, Leases)
+        self.share_budget()
+
+    async def _save_holds(self) -> None:
+        if (holds := encode(self._core.holds.leases)) != self._saved_holds:
+            with suppress(OSError):  # Readers renew their holds after a restart, too.
+                await asyncio.to_thread(write_durably, self._settings.data / HOLDS, holds)
+                self._saved_holds = holds
+
     async def run(self) -> None:
         while True:
             self._driver.guard(self.share_budget)
+            await self._save_holds()
             checks, self._checks = self._checks, dict(self._checks)
             async for replica in one_by_one(list(self._core.replicas.values())):
                 if not (replica.installing or replica.quarantined):
@@ -94,21 +118,26 @@ class HistoryRetention(Collector):
 
     def share_budget(self) -> None:
         settings, disk = self._settings, self._disk_space()
-        sizes = [replica.retained.size_bytes for replica in self._core.replicas.values()]
+        sizes = list(map(history.size_bytes, self._core.replicas.values()))
         self._kept_bytes, budget = sum(sizes), settings.history_bytes
-        least_bytes = 0 if budget is not None else self._core.config.log_retained_bytes
-        if budget is None:  # A database without a bound does not tell how large its disk is.
-            knows_disk = settings.store is None or settings.store_bytes_max
-            budget = min(HISTORY_BYTES_DEFAULT_MAX, int(DISK_SHARE_DEFAULT * disk.total)) if knows_disk else 0
-        self._budget_bytes = max(0, min(budget, self._kept_bytes + disk.free - int(FREE_SHARE_MIN * disk.total)))
+        free_bytes_min, holds = int(FREE_SHARE_MIN * disk.total), self._core.holds
+        if settings.store is None or settings.store_bytes_max:
+            budget = min(HISTORY_BYTES_DEFAULT_MAX, int(DISK_SHARE_DEFAULT * disk.total)) if budget is None else budget
+            holds.have_room = disk.free > min(HELD_FREE_BYTES_MIN, free_bytes_min)
+        else:  # A database without a bound does not tell how large its disk is.
+            budget = UNSEEN_DISK_BUDGET_BYTES if budget is None else budget
+            holds.have_room = self._kept_bytes < HELD_BUDGETS_MAX * budget
+        holds.review(self._driver.now().clock_ms)
+        self._budget_bytes = min(budget, max(BUDGET_BYTES_MIN, self._kept_bytes + disk.free - free_bytes_min))
         spare_bytes = max(0, self._budget_bytes - self._kept_bytes)
         share_bytes = even_share(sizes, self._budget_bytes, max(sizes, default=0) + spare_bytes)
-        self._core.share_log(min(max(share_bytes, least_bytes), settings.log_retained_bytes or sys.maxsize))
+        self._core.share_log(min(share_bytes, settings.log_retained_bytes or sys.maxsize))
 
     def _check(self, replica: Replica, last: _Check | None) -> None:
         now_ms, retained = self._driver.now().clock_ms, replica.retained
         period_ms = history.period_ms(replica, self._core.config.history_ms)
-        rules = period_ms, history.erased_seq(replica), replica.log, retained.was_cut, retained.may_lack
+        erased_seq = history.erased_seq(replica)
+        rules = period_ms, erased_seq, replica.log, retained.was_cut, retained.may_lack, retained.held_after
         if last is not None and last.rules == rules and 0 < last.due_ms - now_ms <= CHECK_MS_MAX:
             return
         self._core.expire_history(replica)

@@ -174,7 +174,7 @@ class NodeServer:
         retention = HistoryRetention(self.driver, self.settings, peers, self._disk_space)
         retention.add_to(app)
         self.metrics.registry.register(retention)
-        retention.share_budget()
+        retention.start()
         tasks.start(retention.run())
         tasks.start(retention.copy_missing())
         RecoveryRoutes(self.driver).add_to(app)

@@ -186,5 +186,8 @@ class _OwnLogs:
             steps = history.search(replica := core.replicas[shard], decode_msgpack(body, Search))
             finds = self._node.query(lambda: [one for found, _ in steps for one in found])
             return (503, b"") if finds is None else (200, encode(Searched(finds, 0, core.horizon_ms(replica))))
+        if "hold" in asked:
+            reader, after_seq, lease_ms = (int(asked[name]) for name in ("hold", "held_after", "lease_ms"))
+            core.holds.take(shard, reader, after_seq, lease_ms, self._node.now().clock_ms)
         page = self._node.query(core.page_for, shard, int(asked["after"]), int(asked["since_ms"]) or None)
         return (404, b"") if page is None else (200, encode_page(page))

@@ -48,6 +48,10 @@ def erased_seq(replica: Replica) -> int:
     return replica.machine.position_of(ERASED)
 
 
+def size_bytes(replica: Replica) -> int:
+    return replica.retained.size_bytes + replica.checkpoints.log_bytes
+
+
 def _start_seq(replica: Replica) -> int:
     """The entries after this one may be read."""
     if replica.machine.settings.history_ms == 0:

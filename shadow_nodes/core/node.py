@@ -17,6 +17,7 @@ from shadow_nodes.core import history
 from shadow_nodes.core.async_losses import Losses
 from shadow_nodes.core.checkpoint_scheduler import SpaceReclaimer
 from shadow_nodes.core.delegated_commits import DelegatedCommits
+from shadow_nodes.core.history_holds import Holds
 from shadow_nodes.core.integrity.checked_store import CheckedStore
 from shadow_nodes.core.integrity.repairs import Repairs
 from shadow_nodes.core.machine import Machine, log_versions
@@ -153,6 +154,7 @@ class NodeCore:
         self.repairs = Repairs(
             config.node, self.checked, self.replicas, self._pending, copies=self.copies, room=self.room
         )
+        self.holds = Holds(self.replicas)
         self.lacking: tuple[ShardKey, ...] = ()
         """history_retention.py wants the peers of these shards, and finds them in ``history_peers``."""
         self.history_peers: dict[ShardKey, dict[str, str]] = {}
@@ -221,6 +223,7 @@ class NodeCore:
         self._links.tick(now)
         self.repairs.tick(now)
         self.copies.tick(now.monotonic_ms)
+        self.holds.review(now.clock_ms)
         for link in list(self._to_list):
             self._list_page(link, first=False)
         self._read_outboxes(now)
@@ -570,18 +573,22 @@ class NodeCore:
         replica = self.replicas.get(shard)
         if replica is None or replica.installing or not replica.has_machine:
             return None
-        return history.read_page(replica, after_seq, since_ms, self.horizon_ms(replica))
+        page = history.read_page(replica, after_seq, since_ms, self.horizon_ms(replica))
+        return replace(page, default_ms=self.config.history_ms)
 
     def horizon_ms(self, replica: Replica) -> int:
         return history.horizon_ms(replica, self._now.clock_ms, self.config.history_ms)
 
     def share_log(self, share_bytes: int) -> None:
-        """Each replica may keep so much of its log."""
+        """Each replica may keep so much of its log. Entries after its checkpoint need another before they can go."""
         for replica in self.replicas.values():
-            replica.retained.share_bytes = share_bytes
-            if replica.retained.size_bytes > share_bytes and has_log_to_trim(replica):
-                replica.retained.trim(replica.checkpoint)
+            retained, unsaved_bytes = replica.retained, replica.checkpoints.log_bytes
+            retained.share_bytes = share_bytes
+            if history.size_bytes(replica) > share_bytes and has_log_to_trim(replica):
+                retained.trim(replica.checkpoint, kept=0, unsaved_bytes=unsaved_bytes)
                 self._pending.changed(replica)
+                if unsaved_bytes > share_bytes and retained.may_go(replica.checkpoint.seq + 1):
+                    self.room.checkpoint_soon(replica.shard)
 
     def expire_history(self, replica: Replica) -> None:
         period_ms = history.period_ms(replica, self.config.history_ms) or history.CATCH_UP_MS

@@ -1,12 +1,14 @@
 """The log that a replica keeps after applying it, for other nodes to copy and for people to read.
 
 Model: each checkpoint ends a piece of the log. The oldest pieces go when the log is too long or the disk nearly full.
-Entries also go when they have expired. The outcomes of their operations go with them.
-Invariant: no entry after the last checkpoint is trimmed. One that a copy needs is trimmed only to free disk space.
+A large piece is split first. Entries also go when they have expired. The outcomes of their operations go with them.
+Invariant: no entry after the last checkpoint is trimmed. One that a copy or a hold needs goes only to free disk space.
 """
 
+import math
 from bisect import bisect_left
 from collections import deque
+from itertools import pairwise
 
 import msgspec
 
@@ -15,7 +17,7 @@ from shadow_nodes.core.logged_outcomes import Outcomes
 from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, Store
 from shadow_nodes.core.write_buffer import WriteBuffer
 from shadowq.protocol.commands import Entry, ShardKey, decode_entry
-from shadowq.protocol.errors import ProtocolError
+from shadowq.protocol.errors import DamagedError, ProtocolError
 from shadowq.protocol.history import Earlier
 from shadowq.protocol.limits import KIB
 from shadowq.protocol.node_messages import LOG_START, Position
@@ -26,6 +28,8 @@ LOG_PIECES = 256
 """A log of --log-retained-bytes is trimmed in about so many pieces, however often the shard has a checkpoint."""
 LONG_LOG_PIECES = 64
 """A longer log has fewer and larger pieces, so that they take little memory."""
+PIECES_PER_SHARE_MIN = 16
+"""An oldest piece that is a larger part of the log's share is split before it goes, unless it is short."""
 SHORT_LOG_BYTES_MAX = 64 * KIB
 """Log bytes that a shard may keep after a checkpoint while the disk is nearly full. A node may have many shards."""
 
@@ -41,6 +45,8 @@ class RetainedLog:
         """The log up to here goes as soon as a checkpoint covers it."""
         self.needed_after: int | None = None
         """Other nodes' copies need, or may soon need, the log after this seq: see Copies.keep_log."""
+        self.held_after: int | None = None
+        """An undo or a replay needs the log after this seq: see history_holds.py."""
 
     def load(self, record: ReplicaRecord) -> LogIndex:
         """Begins anew with the store's log. Returns its index, which the replica appends to and this class trims."""
@@ -82,7 +88,17 @@ class RetainedLog:
 
     @property
     def has_room(self) -> bool:
-        return self.size_bytes < self.share_bytes
+        return self.size_bytes < self.share_bytes or (
+            self.held_after is not None and self.held_after < self._log.start.seq
+        )
+
+    @property
+    def _kept_after(self) -> float:
+        return min((seq for seq in (self.needed_after, self.held_after) if seq is not None), default=math.inf)
+
+    def may_go(self, seq: int) -> bool:
+        """Return whether no copy and no hold needs the entries up to this one."""
+        return seq <= self._kept_after
 
     def is_far(self, after_seq: int) -> bool:
         """Return whether a replica that lacks the entries after this one is quicker with a snapshot."""
@@ -96,31 +112,44 @@ class RetainedLog:
         self._count(checkpoint, size_bytes, merges=not frees_space)
         self.trim(checkpoint, 0 if frees_space and size_bytes > SHORT_LOG_BYTES_MAX else 1, forced=frees_space)
 
-    def trim(self, checkpoint: Position, kept: int = 1, *, forced: bool = False) -> None:
+    def trim(self, checkpoint: Position, kept: int = 1, *, forced: bool = False, unsaved_bytes: int = 0) -> None:
         """``kept``: so many of the log's pieces between checkpoints stay in any case.
 
         ``forced``: the others go even if the log is short, or a copy needs them.
+        ``unsaved_bytes``: so much of the share is taken by entries after the checkpoint.
         """
-        while len(self._pieces) > kept and (forced or self._may_trim()):
+        while len(self._pieces) > kept and (forced or self.size_bytes + unsaved_bytes > self.share_bytes):
+            if not forced and self.may_go(self._log.start.seq + 1) and self._split_oldest():
+                continue
+            if not (forced or self.may_go(self._pieces[0][0].seq)):
+                break
             position, size = self._pieces.popleft()
             self.size_bytes -= size
             self.was_cut, self.may_lack = True, False
             self._writes.pending().trim = position
             self._log.trim(position)
-        expired_seq = min(self.expired_seq, checkpoint.seq)
-        if self.needed_after is not None:
-            expired_seq = min(expired_seq, self.needed_after)
+        expired_seq = int(min(self.expired_seq, checkpoint.seq, self._kept_after))
         if expired_seq > self._log.start.seq:
             self._writes.pending().trim = position = self._log.at(expired_seq)
             self._log.trim(position)
             self._pieces = deque(piece for piece in self._pieces if piece[0].seq > expired_seq)
             self.size_bytes = sum(size for _, size in self._pieces)
 
-    def _may_trim(self) -> bool:
-        """Whether the log is too long, and no copy needs its oldest piece."""
-        end, _ = self._pieces[0]
-        needed = self.needed_after is not None and end.seq > self.needed_after
-        return self.size_bytes > self.share_bytes and not needed
+    def _split_oldest(self) -> bool:
+        """Halve the oldest piece if it is large, and return whether it was. Some stores only estimate the halves."""
+        start_seq, (end, size_bytes) = self._log.start.seq, self._pieces[0]
+        seqs = start_seq, (start_seq + end.seq) // 2, end.seq
+        is_large = size_bytes > max(SHORT_LOG_BYTES_MAX, self.share_bytes // PIECES_PER_SHARE_MIN)
+        if not is_large or seqs[1] == start_seq or self._writes.on_disk(end.seq) < end.seq:
+            return False
+        try:
+            older, newer = (sum(size for _, size in self._store.log_sizes(self._shard, *one)) for one in pairwise(seqs))
+        except DamagedError:
+            return False
+        older_bytes = size_bytes * older // max(1, older + newer)
+        self._pieces[0] = end, size_bytes - older_bytes
+        self._pieces.appendleft((self._log.at(seqs[1]), older_bytes))
+        return True
 
     def read(self, after_seq: int, durable_seq: int) -> list[LogEntry]:
         return self._store.read_log(self._shard, after_seq, durable_seq, COPY_BYTES_MAX)

@@ -94,9 +94,15 @@ class ReplicaRoutes:
         return entries
 
     async def _operations(self, request: web.Request) -> web.Response:
-        """A page of the operation log (shadowq/protocol/log_pages.py), for managers: after a seq, or since a time."""
+        """A page of the operation log (shadowq/protocol/log_pages.py), for managers: after a seq, or since a time.
+
+        With ``hold``, the id of a reader, the log after ``held_after`` first gets a hold for ``lease_ms``.
+        """
         shard = self._shard(request)
         after_seq, since_ms = _number(request, "after", "0"), _number(request, "since_ms", "0")
+        if "hold" in request.query:
+            hold = [_number(request, name, "") for name in ("hold", "held_after", "lease_ms")]
+            self._driver.guard(self._driver.core.holds.take, shard, *hold, self._driver.now().clock_ms)
         page = self._driver.query(self._driver.core.page_for, shard, after_seq, since_ms or None)
         if page is None:
             raise web.HTTPServiceUnavailable(text=f"shard {shard} cannot be read now, try again\n")

@@ -23,6 +23,8 @@ UNDONE, ERASED = "history/undone", "history/erased"
 """Among the sources of its Accepts, a shard keeps the seqs of its last Undo and its last erasure under these names."""
 BY_OPERATOR = "an operator"
 SEARCHES_CACHED_MAX = 16
+HOLD_MS_MAX = 15 * 60_000
+"""A hold outlasts its reader by this long, so that an interrupted undo or replay can be resumed."""
 
 Identity = tuple[int, int, int]
 """These are the parts of a message id (ids.py)."""

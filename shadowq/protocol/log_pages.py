@@ -8,6 +8,7 @@ import msgspec
 
 from shadowq.protocol.commands import Items, Reached, Redriven, Refused, Sent, Value
 from shadowq.protocol.history import Happened
+from shadowq.protocol.limits import HISTORY_SECONDS_DEFAULT
 from shadowq.protocol.node_messages import Position
 from shadowq.protocol.value import peer_decoder
 
@@ -48,6 +49,8 @@ class LogPage(Value, frozen=True):
     """The history is complete after this Unix time, or since the queue was created if it is 0."""
     erased_seq: int = 0
     """No replica may show the entries up to here, although one that lags does not know it."""
+    default_ms: int = 1000 * HISTORY_SECONDS_DEFAULT
+    """The node's period for a queue that sets none."""
 
 
 encode_page = msgspec.msgpack.Encoder().encode

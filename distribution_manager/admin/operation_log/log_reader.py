@@ -2,11 +2,14 @@
 
 Model: nodes send pages of the committed log over HTTP. Each page comes from the nearest node that has it. A node may
 still keep entries that others have dropped. A node that does not answer is skipped.
-Invariant: entries come in order, each once. If no node keeps an entry any more, the reader raises an error.
+A recovery reads within ``holding``, so that the replicas keep its range: see shadow_nodes/core/history_holds.py.
+Invariant: entries come in order, each once. One that is gone or erased is an error, unless gaps are accepted.
 Only a majority of the replicas can tell what may be read, since a single one may have missed an erasure.
 """
 
 import asyncio
+import contextlib
+import secrets
 from collections import ChainMap
 from collections.abc import AsyncIterator, Iterable, Mapping
 from http import HTTPStatus
@@ -23,8 +26,8 @@ from shadowq.protocol.answers import decode_msgpack
 from shadowq.protocol.browsing import Filter
 from shadowq.protocol.commands import Caller, Delete, Entry, Items, Operation, ShardKey, decode_entry, encode
 from shadowq.protocol.errors import ProtocolError
-from shadowq.protocol.history import OF_ENTRY, Event, Fate, Happened, Search, Searched
-from shadowq.protocol.limits import CALLERS_REPEATED_ENTRIES
+from shadowq.protocol.history import HOLD_MS_MAX, OF_ENTRY, Event, Fate, Happened, Search, Searched
+from shadowq.protocol.limits import CALLERS_REPEATED_ENTRIES, HISTORY_SECONDS_DEFAULT
 from shadowq.protocol.log_pages import LogPage, OperationOutcome, decode_page
 from shadowq.protocol.node_messages import LOG_START
 from shadowq.protocol.tasks import RETRIED, REVOKED
@@ -41,6 +44,9 @@ MISSING_SECONDS_MAX = 10.0
 """How long the reader waits for entries that a replica had, if no node sends them now."""
 CLOCKS_APART_MS_MAX = 60_000
 """What follows an entry in another shard's log may be dated so much earlier."""
+RENEWAL_SECONDS, BRIEF_HOLD_MS = 2.0, 30_000
+"""A reader renews its hold this often, and so learns of an erasure. A brief hold lasts until ``holding`` begins."""
+READER_BITS = 56
 
 
 class LogError(QueueUnavailableError):
@@ -108,13 +114,14 @@ class LoggedEntry(msgspec.Struct, frozen=True):
 class Extent(msgspec.Struct, frozen=True):
     """The entries that can be read now: those after ``begins_seq``, up to ``end_seq``.
 
-    ``after_seq``: the entry after which the part that was asked for begins. For ``horizon_ms``, see LogPage.
+    ``after_seq``: the entry after which the part that was asked for begins. For the times, see LogPage.
     """
 
     begins_seq: int
     end_seq: int
     after_seq: int
     horizon_ms: int = 0
+    default_ms: int = 1000 * HISTORY_SECONDS_DEFAULT
 
 
 class LogReader:
@@ -126,6 +133,26 @@ class LogReader:
         self._known: Extent | None = None
         self.acknowledged_seq = 0
         self.has_majority = True
+        self.held_after = 0
+        """A hold is for the entries after this one. Raise it once the start of the range is known."""
+        self.gap_until_ms = 0
+        """The horizon after the last gap that was accepted, or 0."""
+        self._id = secrets.randbits(READER_BITS)
+        self._lost = LogPage(LOG_START, 0, 0, [], [])
+        """No entry up to its ``after_seq`` is yielded any more, even if another replica still has it."""
+
+    async def hold(self, lease_ms: int = BRIEF_HOLD_MS) -> None:
+        """Ask every replica to keep its log for so long. One that does not answer, or is of 0.6.0, may not."""
+        held_after = max(0, self.held_after - CALLERS_REPEATED_ENTRIES)
+        asked = {"after": END_SEQ, "since_ms": 0, "hold": self._id, "held_after": held_after, "lease_ms": lease_ms}
+        query = {name: str(number) for name, number in asked.items()}
+
+        async def hold_at(node: str) -> None:
+            page = _page(await self._ask(node, "GET", "operations", query=query))
+            if page is not None and page.erased_seq > self._lost.after_seq:
+                self._lost = replace(page, after_seq=page.erased_seq)
+
+        await asyncio.gather(*map(hold_at, self._nodes()))
 
     @property
     def horizon_ms(self) -> int:
@@ -153,12 +180,14 @@ class LogReader:
         # A replica that lags looks for a time only up to its own end.
         found_seq = max(one.after_seq for one in pages if one is widest or one.after_seq > one.begins.seq)
         end_seq = max(newest.committed_seq, self.acknowledged_seq)
-        self._known = Extent(widest.begins.seq, end_seq, found_seq, widest.horizon_ms)
+        self._known = Extent(
+            widest.begins.seq, end_seq, found_seq, widest.horizon_ms, max(one.default_ms for one in pages)
+        )
         self._preferred = next((node for node, page in by_node.items() if page is widest), "")
         return self._known
 
-    async def between(self, after_seq: int, end_seq: int) -> AsyncIterator[LoggedEntry]:
-        async for logged in self.entries(after_seq, end_seq):
+    async def between(self, after_seq: int, end_seq: int, *, accepts_gaps: bool = False) -> AsyncIterator[LoggedEntry]:
+        async for logged in self.entries(after_seq, end_seq, accepts_gaps=accepts_gaps):
             if logged is not None:
                 yield logged
 
@@ -193,7 +222,9 @@ class LogReader:
                 break
         return seqs[:count_max]
 
-    async def entries(self, after_seq: int, end_seq: int | None) -> AsyncIterator[LoggedEntry | None]:
+    async def entries(
+        self, after_seq: int, end_seq: int | None, *, accepts_gaps: bool = False
+    ) -> AsyncIterator[LoggedEntry | None]:
         """The entries after ``after_seq``, up to ``end_seq``.
 
         ``end_seq`` None: goes on for ever, and yields None whenever there is no new entry yet.
@@ -214,7 +245,8 @@ class LogReader:
                 continue
             waited_s = 0.0
             if page.after_seq > max(seq, after_seq):
-                raise IncompleteError(f"entries {max(seq, after_seq) + 1} to {page.after_seq} are no longer kept")
+                self._lost = max(self._lost, replace(page, entries=[], outcomes=[]), key=lambda one: one.after_seq)
+                after_seq = self._skip_lost(max(seq, after_seq), accepts_gaps)
             outcomes, seq = dict(page.outcomes), page.after_seq
             async for data in one_by_one(page.entries, rest_s=0):
                 entry = decode_entry(data)
@@ -222,8 +254,19 @@ class LogReader:
                 if seq % CALLERS_REPEATED_ENTRIES == 0:  # older callers are explained again before they are used
                     callers = ChainMap({}, callers.maps[0])
                 callers |= {(entry.epoch, caller.number): caller for caller in entry.callers}
-                if seq > after_seq and (end_seq is None or seq <= end_seq):
+                if seq <= after_seq or (end_seq is not None and seq > end_seq):
+                    continue
+                if seq > self._lost.after_seq:
                     yield _logged(entry, outcomes, callers)
+                else:
+                    after_seq = self._skip_lost(seq - 1, accepts_gaps)
+
+    def _skip_lost(self, after_seq: int, accepts_gaps: bool) -> int:
+        """Return the seq after which the reading goes on."""
+        if not accepts_gaps:
+            raise IncompleteError(f"entries {after_seq + 1} to {self._lost.after_seq} are no longer kept")
+        self.gap_until_ms = max(self.gap_until_ms, self._lost.horizon_ms)
+        return self._lost.after_seq
 
     async def _next_page(self, seq: int) -> LogPage | None:
         """The page after ``seq``. If no node keeps it any more, the earliest page that a node has."""
@@ -264,6 +307,27 @@ class LogReader:
             return None
 
 
+@contextlib.asynccontextmanager
+async def holding(*readers: LogReader) -> AsyncIterator[None]:
+    """Hold the readers' logs during the block. After an error they stay for HOLD_MS_MAX, for another try."""
+
+    async def hold(lease_ms: int) -> None:
+        await asyncio.gather(*(reader.hold(lease_ms) for reader in readers))
+
+    async def renew() -> None:
+        while True:
+            await asyncio.sleep(RENEWAL_SECONDS)
+            await hold(HOLD_MS_MAX)
+
+    await hold(HOLD_MS_MAX)
+    renewing = asyncio.create_task(renew())
+    try:
+        yield
+    finally:
+        renewing.cancel()
+    await hold(0)
+
+
 def require_history(queue: QueueMetadata) -> None:
     if history_ms(queue.attributes) == 0:
         raise MistakeError(f"{queue.name} keeps no history, since its HistorySeconds is 0")
@@ -278,6 +342,11 @@ async def horizon_ms(core: ManagerCore, peers: Asks, queue: QueueMetadata) -> in
     """Return the time since which the history of all its shards is complete, or 0 if it is whole. Raises LogError."""
     extents = await asyncio.gather(*(LogReader(core, peers, shard).extent(END_SEQ) for shard in queue.shard_keys))
     return max(extent.horizon_ms for extent in extents)
+
+
+async def default_period_ms(core: ManagerCore, peers: Asks, queue: QueueMetadata) -> int:
+    """Return for how long its nodes keep a history that has no period of its own. Raises LogError."""
+    return (await LogReader(core, peers, queue.home, needs_majority=False).extent(END_SEQ)).default_ms
 
 
 def _page(answer: tuple[int, bytes] | None) -> LogPage | None:

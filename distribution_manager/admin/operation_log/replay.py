@@ -32,6 +32,7 @@ from distribution_manager.admin.operation_log.log_reader import (
     IncompleteError,
     LogReader,
     MistakeError,
+    holding,
     require_history,
 )
 from distribution_manager.admin.operation_log.selection import (
@@ -105,18 +106,18 @@ class ReplayApi(Handlers):
         )
         reader = LogReader(self._core, self._peers, shard)
         reader.acknowledged_seq = (await self._queues.summarize(source, shard)).seq
+        await reader.hold()
         wanted = await locate(reader, source.name, query)
-        async with lines(call.request) as out:
+        reader.held_after, number = wanted.first - 1, int(query.get("shard") or 0)
+        home = LogReader(self._core, self._peers, source.home) if number and not source.fifo else None
+        async with lines(call.request) as out, holding(*filter(None, (reader, home))):
             await out.write({"type": "replay", "id": replay_id, "from": wanted.first, "to": wanted.last})
-            number = int(query.get("shard") or 0)
             replay_id += f"/{number}" if number else ""  # The numbers of two shards must not meet at the target.
             batches = Batches(partial(self._queues.accept, target, f"replay/{replay_id}"), rate)
             replay = _Replay(self._queues, source, out, None if "dry_run" in query else batches, chosen)
             replay.copier = Copier(subscribed[0], source.fifo) if subscribed else None
             replay.takes_waiting = query.get("waiting") == "1" or is_topic(source.name)
-            if number and not source.fifo:
-                replay.home = LogReader(self._core, self._peers, source.home)
-            replay.accepts_gaps = query.get("partial") == "1"
+            replay.home, replay.accepts_gaps = home, query.get("partial") == "1"
             await replay.run(reader, wanted, number)
         return out.response
 
@@ -146,7 +147,7 @@ class _Replay:
             first_ms = await self._read_courses(reader, shard_number, wanted.first - 1, wanted.end_seq)
             if self.home is not None and first_ms:
                 await self._read_home(self.home, first_ms, reader.horizon_ms)
-        async for logged in reader.between(wanted.first - 1, wanted.last):
+        async for logged in reader.between(wanted.first - 1, wanted.last, accepts_gaps=self.accepts_gaps):
             if logged.entry.unix_ms > wanted.until_ms:
                 break
             self.counts.purges += sum(isinstance(one.command, Purge) for one in logged.entry.operations)
@@ -163,13 +164,14 @@ class _Replay:
         if self.counts.purges:
             text = f"{self.counts.purges} purges are in the range: the messages that they removed are replayed too"
             await self.out.write({"type": "notice", "text": text})
-        end = {"type": "end", "next": self._next_seq, "horizon_ms": wanted.gap_until_ms, **asdict(self.counts)}
+        horizon_ms = max(wanted.gap_until_ms, reader.gap_until_ms, (self.home or reader).gap_until_ms)
+        end = {"type": "end", "next": self._next_seq, "horizon_ms": horizon_ms, **asdict(self.counts)}
         await self.out.write(cast("ReplayLine", end))
 
     async def _read_courses(self, reader: LogReader, shard_number: int, after_seq: int, end_seq: int) -> int:
         """Note what became of a shard's messages. Return the time of the first entry, or 0 if there is none."""
         first_ms = 0
-        async for logged in reader.between(after_seq, end_seq):
+        async for logged in reader.between(after_seq, end_seq, accepts_gaps=self.accepts_gaps):
             first_ms = first_ms or logged.entry.unix_ms
             self._courses[shard_number].read(logged)
             for one in arrivals(logged) if any(type(one.command) is Undo for one in logged.entry.operations) else ():
@@ -187,6 +189,7 @@ class _Replay:
             if not self.accepts_gaps:
                 raise gap
             await self.out.write({"type": "notice", "text": str(gap)})
+        home.held_after = extent.after_seq
         await self._read_courses(home, 0, extent.after_seq, extent.end_seq)
 
     def _message(self, arrival: Arrival, shard_number: int, arrived_ms: int) -> OutboxMessage | None:

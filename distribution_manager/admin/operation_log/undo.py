@@ -28,6 +28,7 @@ from distribution_manager.admin.operation_log.log_reader import (
     IncompleteError,
     LogReader,
     MistakeError,
+    holding,
     require_history,
 )
 from distribution_manager.admin.operation_log.selection import Counts, Courses, Returned, Undoing, Wanted
@@ -56,7 +57,7 @@ class UndoApi(Handlers):
         consumer, function, again = query.get("consumer", ""), query.get("function", ""), query.get("again") == "1"
         wanted = Wanted(since_ms, until_ms, consumer, filter_in(query), function, again)
         readers = {shard: LogReader(self._core, self._peers, shard) for shard in queue.shard_keys}
-        async with lines(call.request) as out:
+        async with lines(call.request) as out, holding(*readers.values()):
             await out.write({"type": "replay", "since_ms": since_ms, "until_ms": until_ms})
             undo = _Undo(self._queues, queue, readers, out, accepts_gaps=query.get("partial") == "1", author=author())
             plans = {shard: await undo.plan(shard, wanted) for shard in readers}
@@ -115,6 +116,8 @@ class _Undo:
                 f"the history begins at {start}, and lacks the {lacked} of deleted messages ({missing})"
             )
         self.counts.missing += missing
+        self._within(wanted, reader.gap_until_ms)
+        reader.held_after = plan.after_seq
         return plan
 
     def _within(self, wanted: Wanted, horizon_ms: int) -> Wanted:
@@ -128,7 +131,7 @@ class _Undo:
     async def _read(self, shard: ShardKey, wanted: Wanted, after_seq: int, end_seq: int) -> _Plan:
         courses = Courses(wanted)
         self.returned.seen[shard] = end_seq
-        async for logged in self.readers[shard].between(after_seq, end_seq):
+        async for logged in self.readers[shard].between(after_seq, end_seq, accepts_gaps=self.accepts_gaps):
             courses.read(logged)
             self.returned.read(shard, logged)
             await self.out.now_and_then(lambda: {"type": "progress", "messages": 0, "found": courses.found})
@@ -146,7 +149,9 @@ class _Undo:
             def progress(batches: Batches = batches) -> ReplayLine:
                 return {"type": "progress", "messages": counts.messages - len(batches.waiting), "found": found}
 
-            async for logged in self.readers[shard].between(plan.after_seq, plan.end_seq):
+            async for logged in self.readers[shard].between(
+                plan.after_seq, plan.end_seq, accepts_gaps=self.accepts_gaps
+            ):
                 if logged.entry.seq > plan.courses.last_seq and not undoing.may_have_dependents:
                     break
                 for message in undoing.read(logged, self.queues.unix_ms):
@@ -158,7 +163,8 @@ class _Undo:
         if self.queue.fifo and waiting and counts.messages:
             text = f"in each group, the messages come back behind those that are in the queue now ({waiting} in all)"
             await self.out.write({"type": "notice", "text": text})
-        await self.out.write(cast("ReplayLine", {"type": "end", "horizon_ms": self.horizon_ms, **asdict(counts)}))
+        horizon_ms = max(self.horizon_ms, *(one.gap_until_ms for one in self.readers.values()))
+        await self.out.write(cast("ReplayLine", {"type": "end", "horizon_ms": horizon_ms, **asdict(counts)}))
 
     async def _send(self, origin: ShardKey, messages: list[OutboxMessage]) -> None:
         """Only the home shard of a standard queue is certain to stay open."""

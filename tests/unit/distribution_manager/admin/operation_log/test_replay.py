@@ -21,12 +21,12 @@ from tests.unit.distribution_manager.memory_manager import start_memory_manager
 class Log:
     """Entries 5 to 7 of a queue's log. Each entry has one message."""
 
-    horizon_ms = 0
+    horizon_ms = gap_until_ms = 0
 
     async def extent(self, since_ms: int) -> Extent:
         return Extent(4, 7, 4, 3_600_000)
 
-    async def between(self, after_seq: int, end_seq: int) -> AsyncIterator[LoggedEntry]:
+    async def between(self, after_seq: int, end_seq: int, accepts_gaps: bool) -> AsyncIterator[LoggedEntry]:
         for seq in range(after_seq + 1, end_seq + 1):
             operation = Operation(0, seq, Send([Content(str(seq))]))
             yield LoggedEntry(Entry(1, seq, 1_000, [Session(1, 1)], [operation]), {}, {})

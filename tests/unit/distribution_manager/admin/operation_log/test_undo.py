@@ -19,7 +19,7 @@ def logged(seq, time_ms, command, *fates):
 
 
 async def test_an_entry_that_is_dated_too_late_hides_no_later_deletion():
-    async def between(after_seq, end_seq):
+    async def between(after_seq, end_seq, accepts_gaps):
         yield logged(1, 9_000, Tick())
         yield logged(2, 1_000, Send([Content("lost")]), Fate.ARRIVED)
         yield logged(3, 2_000, Tick(), Fate.DELETED)
@@ -29,7 +29,7 @@ async def test_an_entry_that_is_dated_too_late_hides_no_later_deletion():
 
     manager, out = await start_memory_manager(), Out()
     queue = await manager.queues.create_queue("orders", {}, {})
-    readers = {queue.home: SimpleNamespace(between=between, extent=extent)}
+    readers = {queue.home: SimpleNamespace(between=between, extent=extent, gap_until_ms=0)}
     undo = _Undo(manager.queues, queue, readers, out, accepts_gaps=False)
     await undo.run({queue.home: await undo.plan(queue.home, Wanted(500, 3_000))}, 0, dry_run=True)
     assert out.last["messages"] == 1
