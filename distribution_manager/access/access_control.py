@@ -19,6 +19,7 @@ from datetime import UTC, datetime
 from distribution_manager.access.ineffective_denies import denies_by_caller, ineffective_denies
 from distribution_manager.access.policy import (
     ANYONE,
+    SHORTEN_HISTORY,
     SNS,
     SQS,
     TOPIC_PRINCIPAL,
@@ -35,7 +36,7 @@ from distribution_manager.access.policy_conditions import (
     PolicyError,
     ValueTooLongError,
 )
-from distribution_manager.access.principals import Principal
+from distribution_manager.access.principals import INTERNAL, Principal
 from distribution_manager.core.etcd.records import QueueMetadata
 from shadowq.protocol.errors import RejectedError
 from shadowq.protocol.topics import TOPIC_PREFIX, is_topic
@@ -194,6 +195,18 @@ class AccessControl:
             lacking = "resource" if by_key else "identity"
             reason = f"because no {lacking}-based policy allows the {_full_action(action, queue_name)} action"
             raise self._denied(principal, action, queue_name, reason + self._address_hint(queue))
+
+    def check_may_shorten_history(
+        self, principal: Principal, queue: QueueMetadata, conditions: Mapping[str, str]
+    ) -> None:
+        """Raise AccessDeniedError. A policy can only deny it, since whoever sets attributes can write the policy."""
+        if principal is INTERNAL or principal.is_administrator:
+            return
+        named = [one for one in principal.grants if SHORTEN_HISTORY.lower() in map(str.lower, one.actions)]
+        if self.enforced and not Principal("", grants=named).allows(SHORTEN_HISTORY, queue.name):
+            reason = f"because no grant names {SHORTEN_HISTORY}. An operator can use shadowq history --keep instead"
+            raise self._denied(principal, SHORTEN_HISTORY, queue.name, reason)
+        self.check(principal, SHORTEN_HISTORY, queue.name, queue, conditions)
 
     def _address_hint(self, queue: QueueMetadata | None) -> str:
         """Return what to add to a denial if the stored policy has a condition that this manager cannot decide."""

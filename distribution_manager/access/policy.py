@@ -24,6 +24,8 @@ KEPT_CHARACTERS_MAX = 256 * 1024
 """Of the texts of all policies that are kept as they were read. Beyond that, all are read again."""
 VERSIONS = ("2008-10-17", "2012-10-17")
 VERSION_WITH_VARIABLES = "2012-10-17"
+SHORTEN_HISTORY = "ShortenHistory"
+"""ShadowQ's own action. Only a grant that names it allows it: no wildcard does, and no policy."""
 ACTIONS = frozenset(
     {
         "AddPermission",
@@ -43,6 +45,7 @@ ACTIONS = frozenset(
         "RemovePermission",
         "SendMessage",
         "SetQueueAttributes",
+        SHORTEN_HISTORY,
         "StartMessageMoveTask",
         "TagQueue",
         "UntagQueue",
@@ -57,7 +60,7 @@ BATCHES = {
 TOPIC_ACTIONS = frozenset(
     {"CreateTopic", "DeleteTopic", "GetTopicAttributes", "SetTopicAttributes", "ListTopics", "Publish"}
     | {"TagResource", "UntagResource", "ListTagsForResource", "ListSubscriptions", "ListSubscriptionsByTopic"}
-    | {"Subscribe", "Unsubscribe", "GetSubscriptionAttributes", "SetSubscriptionAttributes"}
+    | {"Subscribe", "Unsubscribe", "GetSubscriptionAttributes", "SetSubscriptionAttributes", SHORTEN_HISTORY}
 )
 _ONLY_AT_AWS = {"AddPermission", "RemovePermission", "ConfirmSubscription"} | {
     f"{verb}DataProtectionPolicy" for verb in ("Get", "Put")

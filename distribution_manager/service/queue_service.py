@@ -59,6 +59,7 @@ from distribution_manager.service.errors import (
     QueueUnavailableError,
 )
 from distribution_manager.service.etcd_procedures import Procedure
+from distribution_manager.service.history_guard import HistoryGuard
 from distribution_manager.service.message_calls import NO_CONDITIONS
 from distribution_manager.service.pause_validation import author, check_is_paused, implied_by_pause
 from distribution_manager.service.publishing import Publisher
@@ -97,6 +98,7 @@ class QueueService(SendCalls):
         super().__init__(driver, coordination, access)
         self.publisher = Publisher(self)
         self.relay_reports = RelayReports()
+        self.history_guard = HistoryGuard(access)
         self.search_history: Callable[[ShardKey, Search], Awaitable[Searched]]
         """The process sets this to ``search_step`` of admin/operation_log/log_reader.py."""
 
@@ -255,8 +257,10 @@ class QueueService(SendCalls):
         shadow_factor = None if factor is None else int(factor)
         now_ms = self.driver.now().clock_ms
         logged = await self._logged_version(queue)
+        floor = await self.history_guard.for_change(queue, changes, asker)
 
         def check(before: QueueMetadata, after: QueueMetadata) -> None:
+            floor.check(before.attributes, after.attributes)
             check_growth(before, after)
             self.check_schedules_stay(before, after)
             check_is_paused(changes, before.attributes, now_ms)

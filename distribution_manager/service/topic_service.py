@@ -138,17 +138,18 @@ class TopicService:
             raise QueueUnavailableError("The topic is being deleted, and delivers its last copies.") from None
         return topic
 
-    async def set_attributes(self, topic: QueueMetadata, changes: Attributes, principal: Principal) -> None:
+    async def set_attributes(self, topic: QueueMetadata, changes: Attributes, asker: Asker) -> None:
         """An empty value removes an attribute."""
         self._queues.check_policy(topic.name, changes.get("Policy"))
         self._queues.check_honoured(changes)
+        floor = await self._queues.history_guard.for_change(topic, changes, asker)
 
         def update(attributes: Attributes) -> None:
             if changes.get(ARCHIVE) and ARCHIVE not in attributes:
                 attributes[ARCHIVE_SINCE] = str(self._queues.unix_ms)
-            attributes.update(changes)
+            attributes.update({**changes, **floor.kept(attributes, attributes | changes)})
 
-        await self._edit(topic, update, principal)
+        await self._edit(topic, update, asker[0])
 
     async def archive_start_ms(self, topic: QueueMetadata) -> tuple[int, bool]:
         """Return the time after which publishes can be replayed, and whether the nodes have lost earlier ones."""

@@ -14,7 +14,13 @@ import math
 from functools import partial
 
 from distribution_manager.admin.operation_log.batches import Batches
-from distribution_manager.admin.operation_log.log_reader import IncompleteError, LogReader, horizon_ms
+from distribution_manager.admin.operation_log.log_reader import (
+    IncompleteError,
+    LogReader,
+    default_period_ms,
+    holding,
+    horizon_ms,
+)
 from distribution_manager.admin.operation_log.replay import Copier
 from distribution_manager.admin.operation_log.selection import arrivals
 from distribution_manager.core.etcd.records import QueueMetadata
@@ -47,6 +53,7 @@ async def run_replays(queues: QueueService, peers: Asks) -> None:
     """Run until cancelled."""
     driver, running = queues.driver, dict[str, asyncio.Task[None]]()
     queues.horizon_ms = partial(horizon_ms, driver.core, peers)
+    queues.history_guard.default_ms = partial(default_period_ms, driver.core, peers)
     known: dict[str, tuple[QueueMetadata, list[Subscription]]] = {}
     async with asyncio.TaskGroup() as group:
         while True:
@@ -74,7 +81,8 @@ class _Replay:
         try:
             await self._set_status(policies.PENDING, policies.IN_PROGRESS)
             try:
-                await self._replay()
+                async with holding(self._reader):
+                    await self._replay()
             except (_FailedError, IncompleteError, InvalidMessageError) as error:
                 log.error("the replay of %s into %s has failed: %s", *names, error)
                 await self._set_status(policies.IN_PROGRESS, policies.FAILED)
@@ -115,6 +123,7 @@ class _Replay:
         extent = await self._reader.extent(since_ms=max(start_ms, allowed_ms))
         seq, copier, batches = extent.after_seq, Copier(one, topic.fifo), Batches(self._send)
         while one.replay_status == policies.IN_PROGRESS:
+            self._reader.held_after = seq
             is_last = end_ms is None or queues.unix_ms > end_ms + SETTLED_AFTER_MS
             end_seq = (await queues.summarize(topic, topic.home)).seq
             async for logged in self._reader.between(seq, end_seq):

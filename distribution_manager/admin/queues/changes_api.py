@@ -103,9 +103,7 @@ class ChangesApi(Handlers):
             await self._topics.service.tag(queue, given.tags, asker, invocation)
         else:
             _check_topic_names(given.attributes)
-            await self._topics.service.set_attributes(
-                queue, self._topics.stored(queue.name, given.attributes), asker[0]
-            )
+            await self._topics.service.set_attributes(queue, self._topics.stored(queue.name, given.attributes), asker)
         audit(queue.name, given.attributes, given.tags)
         return {}
 

@@ -116,7 +116,7 @@ class Topics:
         topic = await self.open(call, request.topic_arn)
         changes = attributes.stored(request.attribute_name, request.attribute_value, self.arn_of(topic.name))
         await call.queues.bar_earlier_attempts(topic, topic.home, call.begin_change(), call.principal)
-        await self.service.set_attributes(topic, changes, call.principal)
+        await self.service.set_attributes(topic, changes, call.asker)
 
     async def tag(self, call: Call, request: Request) -> Result:
         topic = await self.open(call, request.resource_arn, "ResourceArn")
