@@ -2,6 +2,7 @@
 
 Model: an explicit deny wins. A principal of the cluster's own account needs the consent of one: its key's grants, or
 the queue's policy. A principal of another account needs both, as in AWS.
+A queue that ShadowQ has made also obeys the Deny of its sources (core/queue_config/protection.py).
 A topic writes to a queue as the service sns.amazonaws.com, by the right of whoever has subscribed the queue.
 Invariants: where a stored policy cannot be read, the action is denied. No Deny can be evaded through a manager that
 authenticates nobody: that one denies whatever any client is denied. Behind a proxy, a condition on the
@@ -11,7 +12,7 @@ Source: https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_policies_eval
 
 import logging
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 from datetime import UTC, datetime
@@ -38,6 +39,7 @@ from distribution_manager.access.policy_conditions import (
 )
 from distribution_manager.access.principals import INTERNAL, Principal
 from distribution_manager.core.etcd.records import QueueMetadata
+from distribution_manager.core.queue_config.protection import inherits_deny
 from shadowq.protocol.errors import RejectedError
 from shadowq.protocol.topics import TOPIC_PREFIX, is_topic
 from shadowq.text.quoting import excerpt
@@ -77,6 +79,8 @@ class AccessControl:
     def __post_init__(self) -> None:
         self._policies, self._topic_policies = KeptPolicies(SQS), KeptPolicies(SNS)
         self._unknown = frozenset({SOURCE_IP} if self.behind_proxy else ()).union(() if self.enforced else CALLER_KEYS)
+        self.sources_of: Callable[[QueueMetadata], Sequence[QueueMetadata]] = lambda _: ()
+        """Returns a queue's sources that have a Deny. The queue service sets it."""
         self._second = 0
         self._for_topics: dict[tuple[str, str], tuple[QueueMetadata, Decision]] = {}
         """What queues say to topics, by the names of both. It is kept for one second: a condition may test the time."""
@@ -149,14 +153,18 @@ class AccessControl:
         queue_name: str,
         queue: QueueMetadata | None,
         conditions: Mapping[str, str],
+        *,
+        inherits: bool = True,
     ) -> None:
-        """Raises AccessDeniedError.
+        """Raises AccessDeniedError. Without ``inherits``, the Deny of the queue's sources does not count.
 
         ``action``: one of ``policy.ACTIONS``. ``queue_name``: "" where the action concerns no single queue. ``queue``:
         None where the queue does not exist (yet). ``conditions``: what the front end knows of the request, by condition
         key in lower case: ``aws:securetransport``, ``aws:sourceip``, ``aws:useragent``, ``aws:referer``.
         A topic has ``policy.TOPIC_ACTIONS``, and names with TOPIC_PREFIX. Subscribe also needs ``sns:endpoint``.
         """
+        if queue is not None and inherits and (sources := self.sources_of(queue)):
+            self._check_sources(principal, action, queue, sources, conditions)
         if not self.enforced and (queue is None or "Policy" not in queue.attributes or self.ignores_policies):
             return
         if principal.is_administrator:
@@ -207,6 +215,25 @@ class AccessControl:
             reason = f"because no grant names {SHORTEN_HISTORY}. An operator can use shadowq history --keep instead"
             raise self._denied(principal, SHORTEN_HISTORY, queue.name, reason)
         self.check(principal, SHORTEN_HISTORY, queue.name, queue, conditions)
+
+    def _check_sources(
+        self,
+        principal: Principal,
+        action: str,
+        queue: QueueMetadata,
+        sources: Sequence[QueueMetadata],
+        conditions: Mapping[str, str],
+    ) -> None:
+        """Each policy is asked about its own queue, so its resources and its conditions on tags keep their meaning."""
+        if principal.is_administrator or (self.ignores_policies and not self.enforced):
+            return
+        for one in sources:
+            if (
+                inherits_deny(queue, one, action)
+                and self._decision(principal, action, one, conditions) is Decision.DENY
+            ):
+                reason = f"with an explicit deny in a resource-based policy, which it inherits from queue {one.name}"
+                raise self._denied(principal, action, queue.name, reason)
 
     def _address_hint(self, queue: QueueMetadata | None) -> str:
         """Return what to add to a denial if the stored policy has a condition that this manager cannot decide."""

@@ -39,9 +39,9 @@ from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.health.queue_availability import Judge
 from distribution_manager.core.placement.topology import forbidden
 from distribution_manager.core.queue_config.pause_attributes import pause_of
+from distribution_manager.core.queue_config.queue_attributes import dead_letter_queue
 from distribution_manager.core.queue_config.shard_layout import is_asynchronous
 from distribution_manager.core.queue_config.task_attributes import LIMITS
-from distribution_manager.service.queue_lookup import dead_letter_queue
 from shadowq.admin import routes
 from shadowq.admin.route import Empty
 from shadowq.admin.status import (

@@ -5,7 +5,8 @@ manager sends it to the target queue as an Accept operation. When that is commit
 the outbox. Whatever is interrupted is repeated. Each target has a lane, and waits for no other.
 If the target was deleted, a Settle gives its messages another one (``_target_instead``). Copies go to the dead-letter
 queue of their subscription or source, or else to the source's keeper (queue_config/keeper_queues.py), for which they
-wait. A target that is closed to them (service/consent.py) counts as deleted.
+wait. A target that is closed to them (service/consent.py) counts as deleted. So does a reply queue that has left the
+regions of the source since the task was sent: no record names it, so nothing could refuse that change.
 Invariant: each message arrives exactly once, because the target accepts each number of an outbox only once, and a new
 target is in the log before anything is sent to it. But a queue that is deleted forgets what it has accepted: a message
 that it took just before, and that is not settled yet, also goes to the new target.
@@ -28,6 +29,7 @@ from distribution_manager.core.events import CopiesUndeliverable, OutboxRead
 from distribution_manager.core.manager_messages import Verdict
 from distribution_manager.core.queue_config.keeper_queues import keeper_name
 from distribution_manager.core.queue_config.queue_attributes import redrive_policy
+from distribution_manager.core.queue_config.regions import leaves_regions
 from distribution_manager.core.queue_config.shard_layout import places_by_shard
 from distribution_manager.core.recovery.unlisted_queues import UnlistedQueues
 from distribution_manager.core.request import Request
@@ -70,7 +72,7 @@ class _Delivery:
         except UnreadableValueError:  # The queue exists, so the messages wait.
             return
         first = self._run[0]
-        if target is not None and (target.creator or target.closed_to):
+        if target is not None and (target.creator or target.closed_to or leaves_regions(self._source, target)):
             is_closed = partial(self._is_closed, target)
             self._run = list(takewhile(lambda one: is_closed(one) == is_closed(first), self._run))
             if is_closed(first):
@@ -99,7 +101,7 @@ class _Delivery:
     def _is_closed(self, target: QueueMetadata, message: OutboxMessage) -> bool:
         """A redrive has a consent of its own."""
         if message.owner:
-            return target.creator not in ("", message.owner)
+            return target.creator not in ("", message.owner) or leaves_regions(self._source, target)
         return self._source.name in target.closed_to and (message.copy or not message.redriven)
 
     def _confirm_absence(self, unlisted: UnlistedQueues) -> None:
@@ -182,6 +184,8 @@ class _Delivery:
             return
         if self._missing and self._run[0].copy:
             reason = "it does not exist" if self._closed is None else "its creator had no right to them"
+            if self._closed is not None and self._run[0].owner and leaves_regions(self._source, self._closed):
+                reason = "it is outside their AllowedRegions"
             self._env.note_undeliverable(CopiesUndeliverable(self._source.name, self._name, len(self._run), reason))
         lanes = {self._name: self._run[-1].number}
         settle = Settle(0, tuple(self._accepted_at), self._missing, self._instead, lanes, self._keeper)

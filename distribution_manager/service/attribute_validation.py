@@ -6,7 +6,8 @@ values here and, if nodes need it, a field to ``Settings`` in shadowq/protocol/c
 Source: https://docs.aws.amazon.com/AWSSimpleQueueService/latest/APIReference/API_SetQueueAttributes.html
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -23,6 +24,7 @@ from distribution_manager.core.queue_config.pause_attributes import (
     PAUSED_BY,
 )
 from distribution_manager.core.queue_config.queue_attributes import (
+    ALLOWED_EXPORTS,
     ALLOWED_REGIONS,
     FAILBACK,
     PREFERRED_PRIMARY_REGION,
@@ -51,6 +53,7 @@ from distribution_manager.service.errors import (
     TooManyStatementsError,
     UnsupportedAttributeError,
 )
+from shadowq.protocol.dead_letter_queues import PROTECT_LIKE
 from shadowq.protocol.limits import (
     DELAY_SECONDS_MAX,
     HISTORY_SECONDS_MAX,
@@ -60,14 +63,14 @@ from shadowq.protocol.limits import (
     VISIBILITY_SECONDS_MAX,
     WAIT_SECONDS_MAX,
 )
-from shadowq.protocol.text_validation import find_invalid_character, is_xml_text, utf8_length
+from shadowq.protocol.text_validation import find_invalid_character, is_queue_name, is_xml_text, utf8_length
 from shadowq.text.quoting import excerpt
 
 ATTRIBUTES_MAX = 1_000
 """In one call: more than any queue can have."""
 NAME_CHARACTERS_MAX = 128
 POLICY_BYTES_MAX = 8_192
-"""Also of redrive policies, and of lists of regions."""
+"""Also of redrive policies, and of lists of regions or queues."""
 ARN_CHARACTERS_MAX = 256
 POLICY_STATEMENTS_MAX = 20
 REDRIVE_SOURCES_MAX = 10
@@ -105,7 +108,9 @@ THRESHOLDS = frozenset(
     {PROMOTION_ACK_LATENCY_MS, PROMOTION_CPU_PERCENT, PROMOTION_DISK_FREE_PERCENT, PROMOTION_MESSAGE_RATE}
 )
 REMOVABLE = (
-    frozenset({"KmsMasterKeyId", "Policy", "RedriveAllowPolicy", "RedrivePolicy"}) | frozenset(PLACES) | THRESHOLDS
+    frozenset({"KmsMasterKeyId", "Policy", "RedriveAllowPolicy", "RedrivePolicy", ALLOWED_EXPORTS, PROTECT_LIKE})
+    | frozenset(PLACES)
+    | THRESHOLDS
 )
 """Attributes that an empty value removes."""
 SETTABLE = frozenset(NUMBERS) | frozenset(CHOICES) | REMOVABLE | frozenset(PAUSE_SETTINGS)
@@ -256,6 +261,16 @@ def _compact(policy: Any) -> str:
     return msgspec.json.encode(policy).decode()
 
 
+def _queue_names(name: str, text: str) -> str:
+    if utf8_length(text) > POLICY_BYTES_MAX:
+        raise InvalidAttributeError(name, f"It is longer than {POLICY_BYTES_MAX} bytes.")
+    for one in region_names(text):
+        is_prefix = name == ALLOWED_EXPORTS and one.endswith("*")
+        if not is_queue_name(one[:-1] or "any" if is_prefix else one):
+            raise InvalidAttributeError(name, f"{excerpt(one)} is not a queue's name.")
+    return ",".join(region_names(text))
+
+
 def _check_key_id(text: str) -> str:
     if len(text) > 2_048 or find_invalid_character(text):
         raise InvalidAttributeError("KmsMasterKeyId")
@@ -349,7 +364,9 @@ def is_queue_arn(value: object) -> bool:
     return len(parts) == 6 and parts[0] == "arn" and parts[1].startswith("aws") and parts[2] == "sqs" and bool(parts[5])
 
 
-_TEXT_CHECKS = {
+_TEXT_CHECKS: dict[str, Callable[[str], str]] = {
+    ALLOWED_EXPORTS: partial(_queue_names, ALLOWED_EXPORTS),
+    PROTECT_LIKE: partial(_queue_names, PROTECT_LIKE),
     "KmsMasterKeyId": _check_key_id,
     "Policy": _check_policy,
     "RedriveAllowPolicy": _check_redrive_allow_policy,

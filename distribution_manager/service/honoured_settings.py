@@ -9,13 +9,10 @@ from collections.abc import Container, Mapping
 from distribution_manager.access.key_cache import ACCOUNT
 from distribution_manager.access.policy_conditions import PolicyError
 from distribution_manager.core.etcd.records import QueueMetadata, meta_key
-from distribution_manager.core.queue_config.keeper_queues import inherited, source_of
 from distribution_manager.core.queue_config.queue_attributes import (
     ALLOWED_REGIONS,
-    SHADOW_FACTOR,
     asked_encryption,
     effective,
-    redrive_policy,
     region_names,
 )
 from distribution_manager.core.queue_config.schedule_attributes import EMPTY_BODY, SCHEDULE_PREFIX, schedules_of
@@ -23,7 +20,8 @@ from distribution_manager.service.consent import sources_of, targets_in
 from distribution_manager.service.errors import InvalidAttributeError
 from distribution_manager.service.queue_lookup import QueueFinder
 from distribution_manager.service.task_checks import why_stranded
-from shadowq.protocol.dead_letter_queues import dead_letter_queue_name
+from shadowq.protocol import versions
+from shadowq.protocol.dead_letter_queues import PROTECT_LIKE
 from shadowq.protocol.task_options import KEEP_ORIGINALS
 
 ANY_ACCOUNT = "000000000000"
@@ -34,6 +32,11 @@ _ACCOUNT_IN_ARN = re.compile(r":sqs:[^:]*:([0-9]{12}):")
 class HonouredSettings(QueueFinder):
     plain_records: Container[str] = ()
     """The keys in etcd that have unencrypted schedules."""
+
+    @property
+    def keeps_copies(self) -> bool:
+        """Return whether followers record what protects their sources."""
+        return self.driver.core.env.version >= versions.FOLLOWERS
 
     def why_unencrypted(self, attributes: Mapping[str, str | None]) -> str:
         """Returns why the messages of a queue with these attributes are stored in plaintext, or ""."""
@@ -70,6 +73,8 @@ class HonouredSettings(QueueFinder):
             raise InvalidAttributeError(
                 name, f"Messages would not be encrypted, since {reason}. Or omit the attribute."
             )
+        if attributes.get(PROTECT_LIKE) and not self.keeps_copies:
+            raise InvalidAttributeError(PROTECT_LIKE, "It needs cluster version 7: run shadowq upgrade --finish.")
         for name in ("RedrivePolicy", "RedriveAllowPolicy"):
             for account in _ACCOUNT_IN_ARN.findall(attributes.get(name) or ""):
                 if account != ANY_ACCOUNT and self.is_foreign(account):
@@ -79,25 +84,15 @@ class HonouredSettings(QueueFinder):
         """Return whether the text is another account's id. A cluster that was given no account id accepts any."""
         return self.access.account not in (ANY_ACCOUNT, account) and ACCOUNT.fullmatch(account) is not None
 
-    async def check_honoured_change(self, queue: QueueMetadata, changes: Mapping[str, str | None]) -> None:
-        """Run ``check_honoured``, and refuse regions to which the queue's own dead-letter queue is not confined."""
+    def check_honoured_change(self, queue: QueueMetadata, changes: Mapping[str, str | None]) -> None:
+        """Run ``check_honoured``, and refuse a schedule that would not be encrypted like its queue."""
         self.check_honoured(changes)
-        self._check_not_inherited(queue, changes)
         after = {**queue.attributes, **changes}
         name = asked_encryption(after)
         if name and (reason := self._why_plain_schedules(after if name in changes else changes)):
             raise InvalidAttributeError(
                 name, f"Messages would not be encrypted, since {reason}. Or remove the attribute."
             )
-        allowed, name = changes.get(ALLOWED_REGIONS), dead_letter_queue_name(queue.name)
-        redrive = redrive_policy(after.get("RedrivePolicy") or "")
-        if not allowed or allowed == queue.attributes.get(ALLOWED_REGIONS) or not redrive or redrive[0] != name:
-            return
-        if (found := await self.read_queue(name)) is not None:
-            regions = set(region_names(found.attributes.get(ALLOWED_REGIONS, "")))
-            if not (regions and regions.issubset(region_names(allowed))):
-                reason = f"Its dead letters would be stored elsewhere: first set {ALLOWED_REGIONS}={allowed} on {name}."
-                raise InvalidAttributeError(ALLOWED_REGIONS, reason)
 
     async def check_passed_on(self, before: QueueMetadata | None, after: QueueMetadata) -> None:
         """Refuse a new link into a queue that keeps no originals, from either end. A stored link may stay."""
@@ -131,13 +126,6 @@ class HonouredSettings(QueueFinder):
             return set()
         names = (SCHEDULE_PREFIX + name for name, one in schedules_of(queue.attributes).items() if one.has_data(name))
         return {(name, queue.attributes[name]) for name in names}
-
-    def _check_not_inherited(self, queue: QueueMetadata, changes: Mapping[str, str | None]) -> None:
-        """A sweep would undo a change of what a keeper takes from its source."""
-        if (source := source_of(queue, self._directory.queues)) is None:
-            return
-        for name in filter(changes.__contains__, (*inherited(source), SHADOW_FACTOR)):
-            raise InvalidAttributeError(name, f"This queue follows its source: set it on {source.name}.")
 
     def check_policy(self, name: str, policy: str | None) -> None:
         if not policy:

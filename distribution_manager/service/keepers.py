@@ -1,6 +1,7 @@
-"""Makes the keepers that this manager's outboxes wait for, and looks after all of them.
+"""Makes the keepers that this manager's outboxes wait for, and looks after all followers.
 
-Model: see core/queue_config/keeper_queues.py. A delivery that misses its keeper asks again at each retry.
+Model: see keeper_queues.py and protection.py in core/queue_config/. A delivery that misses its keeper asks again at
+each retry.
 Invariant: a keeper is deleted only if it is empty and its source is gone, so that nothing more can arrive.
 """
 
@@ -8,8 +9,6 @@ import asyncio
 import logging
 from collections.abc import Awaitable
 from itertools import count, takewhile
-
-from msgspec.structs import replace
 
 from distribution_manager.access.principals import INTERNAL
 from distribution_manager.core.etcd.records import QueueMetadata
@@ -51,27 +50,24 @@ async def create_keeper(queues: QueueService, source: QueueMetadata) -> None:
 
 
 async def sweep_keepers(queues: QueueService) -> None:
-    names = takewhile(lambda name: name.startswith(KEEPER_PREFIX), queues.queue_names(KEEPER_PREFIX))
-    for name in list(filter(is_keeper, names)):
+    """Brings all followers up to date, and deletes the keepers that are no longer needed."""
+    directory = queues.driver.directory
+    keepers = takewhile(lambda name: name.startswith(KEEPER_PREFIX), queues.queue_names(KEEPER_PREFIX))
+    for name in [*directory.sources, *filter(is_keeper, keepers)]:
         await _attempt(name, _look_after(queues, name))
+        await asyncio.sleep(0)
 
 
 async def _look_after(queues: QueueService, name: str) -> None:
-    directory, source_id = queues.driver.directory, keeper_queues.source_id(name)
-    if (keeper := directory.queue(name)) is None:
+    directory = queues.driver.directory
+    if (queue := directory.queue(name)) is None:
         return
-    if (source := keeper_queues.source_of(keeper, directory.queues)) is not None:
-        if _following(keeper, source) != keeper:
-            await queues.edit_record(keeper, lambda record: _following(record, source))
-    elif source_id in directory.tombstones:
-        summaries = await queues.summarize_all(keeper)
+    if not is_keeper(name) or keeper_queues.source_of(queue, directory.queues) is not None:
+        await queues.follow(queue)
+    elif keeper_queues.source_id(name) in directory.tombstones:
+        summaries = await queues.summarize_all(queue)
         if not any(one.held or one.outbox for one in summaries.values()):
-            await queues.delete_queue(keeper, INTERNAL)
-
-
-def _following(keeper: QueueMetadata, source: QueueMetadata) -> QueueMetadata:
-    attributes = {name: text for name, text in (keeper.attributes | keeper_queues.inherited(source)).items() if text}
-    return replace(keeper, attributes=attributes, shadow_factor=source.shadow_factor)
+            await queues.delete_queue(queue, INTERNAL)
 
 
 async def _attempt(name: str, work: Awaitable[None]) -> None:

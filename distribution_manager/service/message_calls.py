@@ -15,7 +15,6 @@ from distribution_manager.core.queue_config.shard_layout import live_shards_with
 from distribution_manager.driver import ManagerDriver, Wait
 from distribution_manager.service.consumer_registry import ConsumerRegistry
 from distribution_manager.service.errors import NoSuchQueueError, QueueUnavailableError
-from distribution_manager.service.honoured_settings import HonouredSettings
 from distribution_manager.service.message_validation import (
     check_progress,
     check_receive,
@@ -23,6 +22,7 @@ from distribution_manager.service.message_validation import (
     check_results,
     default_wait_ms,
 )
+from distribution_manager.service.protected_queues import ProtectedQueues
 from distribution_manager.service.receipt_routing import Handle, handles_by_shard, set_outcomes
 from distribution_manager.service.results import REASONS, Counts, Message, RefusalReason, first_sequence_number
 from distribution_manager.service.retry_headers import NO_INVOCATION, Invocation
@@ -60,12 +60,12 @@ BINDING_S_MAX = 1.0
 UNRECORDED_PURGES_MAX = 1_024
 
 
-class MessageCalls(HonouredSettings):
+class MessageCalls(ProtectedQueues):
     def __init__(self, driver: ManagerDriver, coordination: Coordination, access: AccessControl) -> None:
         super().__init__(driver, coordination, access)
         self._cluster = driver.cluster
         self.consumers = ConsumerRegistry(driver.directory.queues)
-        self._permissions = WaitingPermissions(driver.directory.queue)
+        self._permissions = WaitingPermissions(self.deciding_records)
         self._unrecorded_purges = deque[bytes](maxlen=UNRECORDED_PURGES_MAX)
 
     async def receive(

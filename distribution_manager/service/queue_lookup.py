@@ -8,7 +8,8 @@ from distribution_manager.access.access_control import AccessControl
 from distribution_manager.access.principals import Principal
 from distribution_manager.coordination.interface import Coordination
 from distribution_manager.core.etcd.records import QueueMetadata
-from distribution_manager.core.queue_config.queue_attributes import redrive_policy
+from distribution_manager.core.metadata.followers import Followers
+from distribution_manager.core.queue_config.queue_attributes import dead_letter_queue
 from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.service.errors import InvalidQueueNameError, NoSuchQueueError, QueueUnavailableError
@@ -24,6 +25,8 @@ class QueueFinder(ShardCalls):
     def __init__(self, driver: ManagerDriver, coordination: Coordination, access: AccessControl) -> None:
         super().__init__(driver, coordination)
         self.access = access
+        self.followers = Followers(driver.directory)
+        access.sources_of = self.followers.denying
         self._look_ups = 0
         self._look_up_second = 0
 
@@ -72,6 +75,11 @@ class QueueFinder(ShardCalls):
         """
         latest = self._directory.queue(queue.name) or queue
         self.access.check(principal.latest(), action, queue.name, latest, conditions)
+
+    def deciding_records(self, name: str) -> list[QueueMetadata]:
+        """Return the queue and its sources, whose policies decide a call."""
+        queue = self._directory.queue(name)
+        return [] if queue is None else [queue, *self.followers.denying(queue)]
 
     async def find_queue(self, name: str) -> QueueMetadata | None:
         """The queue of that name, without a check of permissions: for queues that a request only refers to."""
@@ -147,9 +155,3 @@ class QueueFinder(ShardCalls):
         """
         await self.successor(queue)
         raise QueueUnavailableError(f"{queue.name} was deleted and created again; retry the request.")
-
-
-def dead_letter_queue(queue: QueueMetadata) -> str:
-    """Returns the name of the queue's dead-letter queue, or "" if it has none."""
-    text = queue.attributes.get("RedrivePolicy")
-    return ((text and redrive_policy(text)) or ("", 0))[0]

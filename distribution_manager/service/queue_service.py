@@ -4,7 +4,7 @@ Model: a front end authenticates its client, which gives it a Principal (``acces
 ``open_queue``, which checks the permission for one action, and passes that queue to the method for the action.
 Arguments and results are plain values (``results.py``, ``Content``); errors are in ``errors.py``.
 This file changes queues. The service inherits the rest from ``send_calls.py``, ``message_calls.py``,
-``honoured_settings.py``, ``queue_lookup.py`` and ``shard_calls.py``.
+``protected_queues.py``, ``honoured_settings.py``, ``queue_lookup.py`` and ``shard_calls.py``.
 Invariant: an operation happens at most once, however often it is repeated inside. With an ``invocation``, that holds
 for its client's attempts, too (docs/design/retries.md).
 """
@@ -27,6 +27,7 @@ from distribution_manager.core.metadata.redrive_tasks import RedriveTask
 from distribution_manager.core.placement.placement import NotEnoughRegionsError, Placement
 from distribution_manager.core.queue_config.keeper_queues import is_keeper
 from distribution_manager.core.queue_config.pause_attributes import PAUSE_SETTINGS, PAUSED, pause_of
+from distribution_manager.core.queue_config.protection import stated_pairs
 from distribution_manager.core.queue_config.queue_attributes import (
     ALLOWED_REGIONS,
     SHADOW_FACTOR,
@@ -62,6 +63,7 @@ from distribution_manager.service.etcd_procedures import Procedure
 from distribution_manager.service.history_guard import HistoryGuard
 from distribution_manager.service.message_calls import NO_CONDITIONS
 from distribution_manager.service.pause_validation import author, check_is_paused, implied_by_pause
+from distribution_manager.service.protected_queues import with_protect_like
 from distribution_manager.service.publishing import Publisher
 from distribution_manager.service.record_limits import check_growth
 from distribution_manager.service.relay_reports import RelayReports
@@ -77,6 +79,7 @@ from distribution_manager.service.tags import (
 )
 from distribution_manager.service.task_checks import Asker
 from shadowq.protocol.commands import FIRST_ATTEMPT, Seal, ShardKey
+from shadowq.protocol.dead_letter_queues import PROTECT_LIKE
 from shadowq.protocol.history import Search, Searched
 from shadowq.protocol.text_validation import is_queue_name
 from shadowq.protocol.topics import is_topic
@@ -134,8 +137,7 @@ class QueueService(SendCalls):
         wanted_attributes = {key: value for key, value in (given | pause).items() if value}
         check_throughput(wanted_attributes)
         self.check_policy(name, wanted_attributes.get("Policy"))
-        given_factor = wanted_attributes.pop(SHADOW_FACTOR, None)
-        shadow_factor = None if given_factor is None else int(given_factor)
+        shadow_factor = int(wanted_attributes.pop(SHADOW_FACTOR)) if SHADOW_FACTOR in wanted_attributes else None
         allowed_regions = region_names(wanted_attributes.get(ALLOWED_REGIONS, ""))
         factor = self.driver.first_shadow_factor(allowed_regions) if shadow_factor is None else shadow_factor
         if not is_keeper(name):  # A keeper has its source's settings, which were accepted.
@@ -156,8 +158,8 @@ class QueueService(SendCalls):
             wanted = as_created_by(asker, wanted, self._directory.queues.values(), self.access)
         check_growth(None, wanted)
         await self._task_checks.attributes(name, {}, wanted_attributes, asker)
-        self.check_schedules_stay(self._directory.queue(name), wanted)
         await self.check_passed_on(self._directory.queue(name), wanted)
+        wanted = await self.protected_new(wanted, asker)
         best = self.first_placement(wanted)
         attempt = self.driver.random_bits()
         owner, wanted, others = self.driver.plan_queue(wanted, best)
@@ -189,6 +191,7 @@ class QueueService(SendCalls):
             self.driver.lock_granted(wanted.home, created.record.token)
         if created.record is not None:
             await self.renew_consent(name, targets_in(wanted_attributes))
+            await self.pass_on_change(None, created.metadata)
         if others or schedules_of(wanted_attributes):  # these cannot wait for the scan that opens new shards
             await self.summarize_all(created.metadata)
         return created.metadata
@@ -259,14 +262,16 @@ class QueueService(SendCalls):
         logged = await self._logged_version(queue)
         floor = await self.history_guard.for_change(queue, changes, asker)
 
-        def check(before: QueueMetadata, after: QueueMetadata) -> None:
+        def check(before: QueueMetadata, after: QueueMetadata) -> QueueMetadata:
             floor.check(before.attributes, after.attributes)
-            check_growth(before, after)
-            self.check_schedules_stay(before, after)
             check_is_paused(changes, before.attributes, now_ms)
             if changes and before.attributes != queue.attributes:  # another call came first
                 check_throughput(after.attributes)
                 self._task_checks.combination(queue.name, after.attributes)
+            if PROTECT_LIKE in changes:
+                after = with_protect_like(before, after, changes[PROTECT_LIKE])
+            check_growth(before, after := self.protected(before, after, asker))
+            return after
 
         def change() -> Procedure[QueueMetadata]:
             return queue_transactions.change_queue(
@@ -295,19 +300,24 @@ class QueueService(SendCalls):
             commands = configure_commands(after)
             await together(self.execute(after, shard, one, principal) for shard, one in commands.items())
         await self.renew_consent(queue.name, targets_in(changes))
+        await self.pass_on_change(queue, after)
         return after
 
     async def _check_change(
         self, queue: QueueMetadata, given: Mapping[str, str], changes: Mapping[str, str | None], asker: Asker
     ) -> None:
         """Checks a change against the cluster and other queues. ``changes`` also has what ``given`` implies."""
-        await self.check_honoured_change(queue, changes)
+        self.check_honoured_change(queue, changes)
         self.check_policy(queue.name, changes.get("Policy"))
         await self._task_checks.attributes(queue.name, queue.attributes, changes, asker)
-        await self.check_passed_on(queue, queue_transactions.changed(queue, changes, {}))
+        await self.check_passed_on(queue, after := queue_transactions.changed(queue, changes, {}))
+        await self.read_leaks_again(queue, after)
         await self._check_dead_letter_queue(queue.name, given.get("RedrivePolicy", ""))
         if given.keys() & {SHADOW_FACTOR, *PLACES}:
             check_changed_placement(queue, given, self.regions())
+        if any(source == queue.name for source, _ in set(stated_pairs(queue)).difference(stated_pairs(after))):
+            self.check_deny_stays(queue)
+            await self.hand_down(await self.read_again(queue))
 
     async def renew_consent(self, source: str, targets: Iterable[str]) -> None:
         """Opens these queues to the source. Somebody who has the rights has just pointed it at them."""
@@ -334,30 +344,8 @@ class QueueService(SendCalls):
                 if (target := await self.find_queue(name)) and target.creator not in ("", creators.get(name)):
                     await self.edit_record(target, closed)
 
-    async def edit_record(
-        self, queue: QueueMetadata, edit: Callable[[QueueMetadata], QueueMetadata], *principals: Principal
-    ) -> None:
-        """Replaces the record with what ``edit`` makes of its newest version. In force when this returns.
-
-        ``edit`` may be called several times. If it changes nothing, another call may have made the same change, which
-        is not in force yet. The log names the ``principals`` as the callers.
-        """
-        logged, now_ms = await self._logged_version(queue), self.driver.now().clock_ms
-        after = await self._etcd.run(lambda: queue_transactions.edit_queue(queue.queue_id, edit, now_ms, logged))
-        if after.version > logged:
-            commands = configure_commands(after)
-            callers = {one.access_key_id: one for one in principals or [INTERNAL]}.values()
-            await together(self.execute(after, shard, one, by) for shard, one in commands.items() for by in callers)
-
     horizon_ms: Callable[[QueueMetadata], Awaitable[int]] | None = None
     """Tells since when a queue's history is complete. The part of the process that reads logs sets it."""
-
-    async def _logged_version(self, queue: QueueMetadata) -> int:
-        """The version of the queue's record that its replicas work by. etcd has an older one only after a restore.
-
-        The question also gives the queue an owner, which then puts the newest record back.
-        """
-        return (await self.summarize(queue, queue.home)).settings_version
 
     async def _check_dead_letter_queue(self, name: str, policy: str) -> None:
         """The dead-letter queue must exist, have the same type, and allow this queue. Raises InvalidRedriveError."""
@@ -394,6 +382,8 @@ class QueueService(SendCalls):
             self._directory.check(shard_record_key(shard))  # begin no deletion that cannot be finished
         if await self._bind(queue, invocation):
             return  # this may be a new queue of the same name
+        if principal is not INTERNAL:  # That finishes a deletion, which cannot be taken back.
+            self.check_deny_stays(queue)
         needs_quorum = is_topic(queue.name) or COPY_TO in queue.attributes
         tolerated = () if needs_quorum else (NoQuorumError,)
         recorded = [one for one in queue.live_shards if one in self._directory.shards]
@@ -402,6 +392,8 @@ class QueueService(SendCalls):
             await together(self._await_outbox(queue, shard) for shard in asked)
         with suppress(*tolerated):
             await self._seal(queue, principal)
+        if self.followers.followers(queue):
+            await self.hand_down(await self.read_again(queue))
         now_ms = self.driver.now().clock_ms
         attempts = 0
 

@@ -49,6 +49,7 @@ from shadowq.protocol.commands import (
     ShardKey,
     encode,
 )
+from shadowq.protocol.dead_letter_queues import following_attributes
 from shadowq.protocol.errors import InvalidMessageError
 from shadowq.protocol.ids import parts_of_id
 from shadowq.protocol.limits import KIB
@@ -138,8 +139,9 @@ async def _open(queues: QueueService, name: str, rows: list[Row], asker: Asker) 
     for one, attributes in wanted:
         if await queues.find_queue(one) is None:
             queues.access.check(asker[0], "CreateQueue", one, None, asker[1])
+            follows = following_attributes(one, name) if one != name and queues.keeps_copies else {}
             with contextlib.suppress(AttributesDifferError):
-                await queues.create_queue(one, fifo | attributes, {}, asker)
+                await queues.create_queue(one, fifo | follows | attributes, {}, asker)
     return await queues.open_queue(name, "SendMessage", *asker)
 
 

@@ -11,12 +11,14 @@ from distribution_manager.access.principals import Principal
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.queue_config.keeper_queues import is_keeper
 from distribution_manager.core.queue_config.queue_attributes import redrive_policy
+from distribution_manager.core.queue_config.regions import why_leaves_regions
 from distribution_manager.core.queue_config.schedule_attributes import SCHEDULE_PREFIX
 from distribution_manager.core.queue_config.task_attributes import COPY_TO, is_task_attribute
 from distribution_manager.service.errors import InvalidAttributeError, drop_tracebacks
 from distribution_manager.service.queue_lookup import QueueFinder
 from distribution_manager.service.task_attribute_validation import check_combination, invalid, targets_of
 from shadowq.protocol.commands import Content
+from shadowq.protocol.dead_letter_queues import dead_letter_queue_name
 from shadowq.protocol.errors import InvalidMessageError
 from shadowq.protocol.option_validation import Errors, check_dependencies, invalid_option, with_options
 from shadowq.protocol.task_options import KEEP_ORIGINALS
@@ -51,7 +53,7 @@ class TaskChecks:
         if content.task is not None and content.task.reply_to:
             if not (reply := await self._open(content.task.reply_to, "SendMessage", asker)):
                 raise invalid_option(content, "reply-to", "Must be the name, URL or ARN of a queue that exists.")
-            if reason := why_stranded(reply):
+            if reason := why_stranded(reply) or why_leaves_regions(queue, reply):
                 raise invalid_option(content, "reply-to", reason)
             content = replace(content, task=replace(content.task, reply_owner=reply.creator or asker[0].arn))
         return content
@@ -62,7 +64,9 @@ class TaskChecks:
         """``asker`` None: the process itself. Raises InvalidAttributeError."""
         if redrive := redrive_policy(changes.get("RedrivePolicy") or ""):
             refuse_keeper("RedrivePolicy", redrive[0])
-            await self._open(redrive[0], "SendMessage", asker)
+            stored = redrive_policy(before.get("RedrivePolicy", "")) or ("", 0)
+            is_own = redrive[0] in (stored[0], dead_letter_queue_name(queue_name))  # A worker need not be a sender.
+            await self._open(redrive[0], "SendMessage", asker, inherits=not is_own)
         if changes:
             self.combination(queue_name, {name: value for name, value in {**before, **changes}.items() if value})
         for name, value in changes.items():
@@ -80,11 +84,13 @@ class TaskChecks:
         if any(map(is_task_attribute, attributes)):
             check_combination(queue_name, attributes, self._queues.unix_ms)
 
-    async def _open(self, name: str, action: str, asker: Asker | None) -> QueueMetadata | None:
+    async def _open(
+        self, name: str, action: str, asker: Asker | None, *, inherits: bool = True
+    ) -> QueueMetadata | None:
         """Returns the queue, if it exists."""
         queue = await self._queues.find_queue(name)
         if asker is not None:
-            self._queues.access.check(asker[0], action, name, queue, asker[1])
+            self._queues.access.check(asker[0], action, name, queue, asker[1], inherits=inherits)
         return queue
 
 

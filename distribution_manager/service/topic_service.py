@@ -29,6 +29,7 @@ from distribution_manager.core.queue_config.history_attributes import (
     replay_range_ms,
 )
 from distribution_manager.core.queue_config.queue_attributes import PLACEMENT_TAGS
+from distribution_manager.core.queue_config.regions import leaves_regions
 from distribution_manager.core.queue_config.topic_attributes import (
     Consent,
     Subscription,
@@ -271,6 +272,8 @@ class TopicService:
         by_policy = self._queues.access.check_subscriber(asker[0], topic.name, name, queue, asker[1])
         if (reason := why_stranded(queue)) and name not in targets_in(topic.attributes):  # A stored link may stay.
             raise InvalidAttributeError(parameter, reason)
+        if queue is not None and leaves_regions(topic, queue):  # The write refuses it, unless this was outdated.
+            await self._queues.read_queue(name)
         if name.endswith(".fifo") and not topic.fifo:
             raise InvalidAttributeError(parameter, "Only a FIFO topic can send to a FIFO queue.")
         return Consent() if queue is None else Consent(by_policy, queue.queue_id, queue.version, queue.created_ms)
@@ -316,7 +319,7 @@ class TopicService:
             if after != record:
                 is_large = count_subscriptions(attributes) > PLAIN_SUBSCRIPTIONS_MAX
                 after = replace(after, compressed=record.compressed or is_large)
-                check_growth(record, after)
+                check_growth(record, after := self._queues.protected(record, after, None))
             return after
 
         try:

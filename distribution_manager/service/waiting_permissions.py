@@ -1,12 +1,13 @@
 """Ends the long polls whose key or policy no longer allows them.
 
-Model: polls are grouped by principal and queue. Once a second, each group compares its key and its queue's record with
-those of its last check. Only after a change are its polls checked one by one.
+Model: polls are grouped by principal and queue. Once a second, each group compares its key and the records of its
+queue and that one's sources with those of its last check.
+Only after a change are its polls checked one by one.
 """
 
 import asyncio
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextvars import Context
 from dataclasses import dataclass, field
 
@@ -25,12 +26,13 @@ Refusal = Callable[[], RejectedError | None]
 @dataclass(slots=True)
 class _Group:
     polls: dict[Wait, Refusal] = field(default_factory=dict)
-    checked: tuple[Principal, QueueMetadata | None] | None = None
+    checked: tuple[Principal, Sequence[QueueMetadata]] | None = None
 
 
 class WaitingPermissions:
-    def __init__(self, queue_named: Callable[[str], QueueMetadata | None]) -> None:
-        self._queue_named = queue_named
+    def __init__(self, deciding: Callable[[str], Sequence[QueueMetadata]]) -> None:
+        """``deciding`` returns the records whose policies apply to the queue of a name."""
+        self._deciding = deciding
         self._groups: dict[tuple[Principal, str], _Group] = {}
         """The timer is set exactly while this has a group."""
 
@@ -56,10 +58,11 @@ class WaitingPermissions:
                 for wait in [wait for wait, refusal in group.polls.items() if refusal()]:
                     wait.end()
 
-    def _basis(self, principal: Principal, name: str) -> tuple[Principal, QueueMetadata | None] | None:
+    def _basis(self, principal: Principal, name: str) -> tuple[Principal, Sequence[QueueMetadata]] | None:
         """Return all that the decision depends on, apart from the request, or None if it may change at any time."""
         try:
-            latest, queue = principal.latest(), self._queue_named(name)
+            latest, queues = principal.latest(), self._deciding(name)
         except RejectedError:
             return None
-        return None if queue and _DEPENDS_ON_TIME.search(queue.attributes.get("Policy", "")) else (latest, queue)
+        is_timed = any(_DEPENDS_ON_TIME.search(one.attributes.get("Policy", "")) for one in queues)
+        return None if is_timed else (latest, queues)

@@ -124,6 +124,7 @@ class Checkup(ProcessCheckup):
     refused: list[RefusedClient]
     full_queues: NotRequired[dict[str, int]]
     ineffective_denies: dict[str, str]
+    region_leaks: NotRequired[dict[str, str]]
     usage_problem: NotRequired[str]
     relays: NotRequired[list[RelayCheckup]]
     forgotten_relays: NotRequired[dict[str, float]]

@@ -30,8 +30,8 @@ from shadowq.contrib.sqs_client import (
 from shadowq.outbox.messages import new_row
 from shadowq.protocol.dead_letter_queues import (
     INHERITED,
+    PROTECT_LIKE,
     RECEIVES_MAX,
-    confinement,
     dead_letter_queue_attributes,
     dead_letter_queue_name,
     redrive_in,
@@ -118,6 +118,7 @@ class Queues:
         """The maxReceiveCount of each queue that was prepared, or 0 if it had none."""
         self._asked = {name: _attribute_text(value) for name, value in attributes.items()}
         self._needed = {name: str(value) for name, value in {"UniqueSeconds": UNIQUE_S, **needed}.items()}
+        self._unprotected: set[tuple[str, str]] = set()
         self._rules_until: dict[str, tuple[tuple[str, ...], float]] = {}
 
     def name_for(self, name: str) -> str:
@@ -130,9 +131,24 @@ class Queues:
         return f"{allowed[: QUEUE_NAME_CHARACTERS_MAX - DIGEST_CHARACTERS - 1]}-{digest(name)}"
 
     def create(self, queue: str, retention_s: float = 0, tags: Mapping[str, str] | None = None, like: str = "") -> None:
-        """Create a queue. If the queue ``like`` has REGIONS, the new one gets them, and its ShadowFactor too."""
-        inherited = self.attributes(like, *INHERITED) if like else {}
-        self._create(queue, self._for_new_queue(retention_s, inherited), tags)
+        """Create a queue. It starts with the protection of the queue ``like``, and follows that if it is a follower."""
+        inherited = self.attributes(like, "All") if like else {}
+        follows = {PROTECT_LIKE: like} if PROTECT_LIKE in inherited else {}
+        self._create(queue, self._for_new_queue(retention_s, inherited) | follows, tags)
+
+    def protect(self, queue: str, like: str) -> bool:
+        """Lets the queue follow the protection of another. Returns whether that is new. A refusal is logged once."""
+        try:
+            if like not in self.attributes(queue, PROTECT_LIKE).get(PROTECT_LIKE, "").split(","):
+                self.change(queue, {PROTECT_LIKE: like})
+                return True
+        except NoSuchQueueError:
+            pass
+        except RefusedError as error:
+            text = "queue %s lacks the Deny and the history setting of %s. Set its ProtectLike to that name: %s"
+            log.log(logging.DEBUG if (queue, like) in self._unprotected else logging.WARNING, text, queue, like, error)
+            self._unprotected.add((queue, like))
+        return False
 
     def narrow(self, queue: str, regions: str) -> None:
         """Takes the queue, if it exists, out of other regions. Its regions never widen."""
@@ -147,7 +163,7 @@ class Queues:
             present = self.attributes(queue, "All", REGIONS, *self._needed, *wanted)
             self.regions[queue] = (present | wanted).get(REGIONS, "")
             self.receives_max[queue] = redrive_in((present | wanted).get("RedrivePolicy", ""))[1]
-            self.add_dead_letter_queue(queue)  # first, since a queue's regions may not be fewer than its dead letters'
+            self.add_dead_letter_queue(queue)
             changes = {name: text for name, text in self._needed.items() if name not in present}
             changes |= {name: text for name, text in wanted.items() if text != present.get(name, "")}
             for name in (changes.keys() & present).intersection(OPERATORS_LIMITS):
@@ -184,14 +200,10 @@ class Queues:
         self.managers.call("SetQueueAttributes", QueueUrl=queue, Attributes=texts)
 
     def _provide(self, dead: str, attributes: Mapping[str, str]) -> None:
-        """A dead-letter queue that exists changes only if it could store messages outside its source's regions."""
         try:
-            present = self.attributes(dead, *INHERITED)
+            self.attributes(dead, "QueueArn")
         except NoSuchQueueError:
             self._create(dead, attributes)
-            return
-        if changes := confinement(attributes, present):
-            self.change(dead, changes)
 
     def _wanted(self, retention_s: float) -> dict[str, str]:
         kept_s = min(max(round(retention_s), RETENTION_SECONDS_MIN), RETENTION_SECONDS_MAX)

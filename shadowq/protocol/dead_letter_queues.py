@@ -1,6 +1,6 @@
 """The dead-letter queue that ShadowQ makes for a task queue: its name and its attributes.
 
-Invariant: its messages are stored only in regions in which the task queue's own may be, and are encrypted like those.
+It starts with the task queue's regions, history and encryption. Managers then keep it protected like that queue.
 """
 
 import json
@@ -10,10 +10,11 @@ from hashlib import sha256
 from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX, RETENTION_SECONDS_MAX
 
 ENCRYPTED = "SqsManagedSseEnabled"
-INHERITED = ("AllowedRegions", "ShadowFactor", ENCRYPTED, "KmsMasterKeyId")
+PROTECT_LIKE = "ProtectLike"
+"""This attribute names further queues whose protection a queue follows."""
+INHERITED = ("AllowedRegions", "ShadowFactor", "HistorySeconds", ENCRYPTED, "KmsMasterKeyId")
 """The allowed regions may be too few for the default number of shadows, so that number goes with them."""
 ANY_REGION = "any region"
-SHADOWS_DEFAULT = 2
 DIGEST_CHARACTERS = 8
 RECEIVES_MAX = 1_000
 """The highest ``maxReceiveCount``. Workers that count attempts themselves give it to their queues."""
@@ -31,9 +32,16 @@ def dead_letter_queue_name(queue: str) -> str:
 def dead_letter_queue_attributes(source: Mapping[str, str]) -> dict[str, str]:
     """Returns the attributes of a new dead-letter queue for a queue with the attributes ``source``."""
     inherited = {name: source[name] for name in INHERITED[:2] if name in source and source.get("AllowedRegions")}
+    if history_s := source.get("HistorySeconds"):
+        inherited["HistorySeconds"] = history_s
     if source.get(ENCRYPTED) == "true" or source.get("KmsMasterKeyId"):
         inherited[ENCRYPTED] = "true"
     return {"MessageRetentionPeriod": str(RETENTION_SECONDS_MAX), **inherited}
+
+
+def following_attributes(dead: str, source: str) -> dict[str, str]:
+    """Returns what makes a new dead-letter queue follow its source. With ShadowQ's own name it needs nothing."""
+    return {} if dead == dead_letter_queue_name(source) else {PROTECT_LIKE: source}
 
 
 def is_protected(attributes: Mapping[str, str]) -> bool:
@@ -42,15 +50,6 @@ def is_protected(attributes: Mapping[str, str]) -> bool:
     A plain message expires as in SQS, unless its queue has OnDeadline, or keeps statuses and so makes it a task.
     """
     return "RedrivePolicy" in attributes and ("OnDeadline" in attributes or "StatusRetentionSeconds" in attributes)
-
-
-def confinement(source: Mapping[str, str], dead: Mapping[str, str]) -> dict[str, str]:
-    """Returns the changes that keep a dead-letter queue within its source's regions. Both arguments are attributes."""
-    allowed, regions = (regions_in(one.get("AllowedRegions", "")) for one in (source, dead))
-    if not allowed or (regions and regions <= allowed):
-        return {}
-    shadows = min(int(dead.get("ShadowFactor", SHADOWS_DEFAULT)), len(allowed) - 1)
-    return {"AllowedRegions": source["AllowedRegions"], "ShadowFactor": str(shadows)}
 
 
 def regions_in(text: str) -> set[str]:

@@ -32,6 +32,8 @@ WHOLE_MOVES = 7
 """Dead letters, redrives and moves follow the table in moves.py, and a returning task waits for its unique key."""
 ERASED_STATUSES = 7
 """An erasure of the history also removes the statuses of tasks that have ended (tasks/ended_tasks.py)."""
+FOLLOWERS = 7
+"""A queue that ShadowQ has made records what protects its sources (QueueMetadata.sources), and may have ProtectLike."""
 
 
 class WrongReleaseError(ProtocolError):

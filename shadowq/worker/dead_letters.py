@@ -10,7 +10,6 @@ import logging
 
 from shadowq.protocol.dead_letter_queues import (
     RECEIVES_MAX,
-    confinement,
     dead_letter_queue_attributes,
     dead_letter_queue_name,
     is_protected,
@@ -35,30 +34,11 @@ async def create_if_missing(client: Client, queue: str, **attributes: object) ->
             raise
 
 
-async def keep_in_regions(client: Client, queue: str, present: dict[str, str], dead: str) -> None:
-    """Confines the dead-letter queue ``dead`` to the queue's AllowedRegions, if it has the name that ShadowQ gives."""
-    allowed = present.get("AllowedRegions")
-    if not allowed or dead != dead_letter_queue_name(queue):
-        return
-    try:
-        if changes := confinement(present, await client.attributes(dead)):
-            await client.set_attributes(dead, **changes)
-    except ClientError as error:
-        if error.code != "NOT_FOUND":
-            error.text = (
-                f"Queue {dead} needs the AllowedRegions of queue {queue}, which are {allowed}. To check that, each "
-                f"worker needs GetQueueAttributes on {dead}, even after --declare. To change it takes "
-                f"SetQueueAttributes. The cause: {error.text}"
-            )
-            raise
-
-
 async def protect(client: Client, queue: str, present: dict[str, str]) -> int:
     """Prepares a handler's queue. Returns for how many seconds its tasks are retried, or 0 if its own policy says."""
     default = dead_letter_queue_name(queue), HANDLER_ATTEMPTS_MAX
     wanted = {"RedrivePolicy": redrive_policy(*default), "OnDeadline": "dead-letter"}
     redrive = redrive_in((wanted | present)["RedrivePolicy"])
-    await keep_in_regions(client, queue, present, redrive[0])
     if missing := {name: text for name, text in wanted.items() if name not in present}:
         try:
             if "RedrivePolicy" in missing:

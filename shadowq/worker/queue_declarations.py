@@ -27,7 +27,7 @@ from shadowq.protocol.dead_letter_queues import dead_letter_queue_attributes, re
 from shadowq.v1 import DECLARATIONS, FUNCTIONS, FUNCTIONS_BYTES_MAX, NOTICE_S
 from shadowq.worker.channels import ClientError
 from shadowq.worker.client import Client, NewTask, redrive_policy
-from shadowq.worker.dead_letters import create_if_missing, keep_in_regions
+from shadowq.worker.dead_letters import create_if_missing
 from shadowq.worker.declaration_record import Record, names_in
 
 SCHEDULE_PREFIX = "Schedule.function-"
@@ -180,7 +180,6 @@ class Declaration:
             DECLARATIONS: record.text(_scheduled_in(present | changes)),
         }
         texts = {name: text for name, text in texts.items() if text != present.get(name, "")}
-        await keep_in_regions(client, self.queue, present, dead)
         if "RedrivePolicy" in changes:
             await create_if_missing(client, dead, **dead_letter_queue_attributes(present))
         if changes:

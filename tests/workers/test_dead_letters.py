@@ -14,7 +14,7 @@ from shadowq import Client, ClientError, Fail, Retry, Task, Worker
 from shadowq.protocol.dead_letter_queues import redrive_in
 from shadowq.worker import dead_letters, run_and_shutdown
 from shadowq.worker.__main__ import _declare
-from shadowq.worker.dead_letters import HANDLER_ATTEMPTS_MIN, keep_in_regions
+from shadowq.worker.dead_letters import HANDLER_ATTEMPTS_MIN
 from shadowq_dev.testing import ShadowQ
 from tests.waiting import until
 from tests.workers.streams import take
@@ -155,5 +155,3 @@ async def test_dead_letters_stay_in_the_allowed_regions(client: Client) -> None:
     for name in ("mails", "made", "older"):
         assert redrive_in((await client.attributes(name))["RedrivePolicy"])[0] == f"{name}-dead"
         assert (await client.attributes(f"{name}-dead"))["AllowedRegions"] == "us-east-1"
-    await keep_in_regions(client, "q", {"AllowedRegions": "us-east-1"}, "dead")
-    assert await client.attributes("dead") == {}

@@ -27,6 +27,7 @@ from distribution_manager.admin.route_dispatch import Call, RefusalError, handle
 from distribution_manager.coordination.etcd import EtcdCoordination
 from distribution_manager.core.clock import OffsetRange
 from distribution_manager.core.etcd.records import NodeRecord
+from distribution_manager.core.queue_config.regions import why_leaves_regions
 from distribution_manager.links.web_sockets import WebSocketLinks
 from distribution_manager.request_log import RequestLog
 from distribution_manager.service.results import RefusalReason
@@ -60,6 +61,7 @@ REFUSALS_WITHIN_S: Final = 60
 REFUSED_CLIENTS_MAX: Final = 100
 FULL_QUEUES_MAX: Final = 100
 INEFFECTIVE_DENIES_MAX: Final = 100
+REGION_LEAKS_MAX: Final = 100
 GAUGES: Final[dict[str, Literal["files_refused", "open_files", "open_files_max", "connections", "connections_max"]]] = {
     "shadowq_files_refused": "files_refused",
     "process_open_fds": "open_files",
@@ -116,7 +118,7 @@ class CheckupApi(Handlers):
         etcd, etcd_full, backups, nodes = await asyncio.gather(
             self._etcd.connections.members(), self._etcd_is_full(), self._backups.read_state(ETCD_SECONDS_MAX), asked
         )
-        denies = await self._ineffective_denies()
+        denies, leaks = await self._ineffective_denies(), await self._region_leaks()
         self._driver.enter()
         now = core.env.now
         own_ms = now.clock_ms - now.monotonic_ms
@@ -146,6 +148,7 @@ class CheckupApi(Handlers):
             "refused": await self._refused(),
             "full_queues": self._full_queues(),
             "ineffective_denies": denies,
+            "region_leaks": leaks,
             "usage_problem": self._usage.problem,
             "relays": [relay_checkup(one, time.time() - at_s) for at_s, one in reports.latest()],
             "forgotten_relays": {name: time.time() - at_s for name, at_s in reports.forgotten().items()},
@@ -180,6 +183,14 @@ class CheckupApi(Handlers):
         ):
             if len(found) < INEFFECTIVE_DENIES_MAX and (reason := self._queues.access.ineffective_deny(queue)):
                 found[queue.name] = reason
+        return found
+
+    async def _region_leaks(self) -> dict[str, str]:
+        found: dict[str, str] = {}
+        async for queue in one_by_one(list(self._core.directory.queues.values())):
+            for source, target in self._queues.leaks_of(queue):
+                if len(found) < REGION_LEAKS_MAX:
+                    found[f"{source.name} to {target.name}"] = why_leaves_regions(source, target)
         return found
 
     def _full_queues(self) -> dict[str, int]:

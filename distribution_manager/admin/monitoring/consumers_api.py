@@ -21,8 +21,8 @@ from distribution_manager.admin.route_dispatch import Call, handles
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.queue_config.keeper_queues import is_keeper
 from distribution_manager.core.queue_config.pause_attributes import pause_of
+from distribution_manager.core.queue_config.queue_attributes import dead_letter_queue
 from distribution_manager.service.consumer_registry import LISTED_S, QueueTally
-from distribution_manager.service.queue_lookup import dead_letter_queue
 from shadowq.admin import routes
 from shadowq.admin.consumers import (
     ConsumerRow,

@@ -11,7 +11,7 @@ from typing import Final, Literal, NamedTuple
 
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.queue_config.pause_attributes import pause_of
-from distribution_manager.service.queue_lookup import dead_letter_queue
+from distribution_manager.core.queue_config.queue_attributes import dead_letter_queue
 from shadowq.admin.consumers import Rates, Signs, Trouble
 from shadowq.admin.status import pause_text
 

@@ -28,7 +28,11 @@ from distribution_manager.service.tags import attributes_in
 from shadowq.admin import routes
 from shadowq.admin.queues import ChangeQuery, CreatedQueue, DeleteQuery
 from shadowq.admin.route import Empty, Named
-from shadowq.protocol.dead_letter_queues import dead_letter_queue_attributes
+from shadowq.protocol.dead_letter_queues import (
+    dead_letter_queue_attributes,
+    dead_letter_queue_name,
+    following_attributes,
+)
 from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX
 from shadowq.protocol.topics import TOPIC_NAME_CHARACTERS_MAX, TOPIC_PREFIX, is_topic
 from shadowq.text.quoting import excerpt
@@ -62,9 +66,15 @@ class ChangesApi(Handlers):
                 raise
         else:
             return {"name": name}
+        follows = following_attributes(dead, name)
+        if follows and not self._queues.keeps_copies:
+            remedy = (
+                f"name it {dead_letter_queue_name(name)}, create it yourself, or first run shadowq upgrade --finish"
+            )
+            raise RefusalError(409, f"{dead} could not follow the protection of {name} yet: {remedy}")
         if await self._queues.read_queue(name) is not None:
             raise RefusalError(409, f"there is a queue {name} already: create {dead}, and then change that queue")
-        await self._create(dead, dead_letter_queue_attributes(attributes_in(new.tags) | attributes), {})
+        await self._create(dead, dead_letter_queue_attributes(attributes_in(new.tags) | attributes) | follows, {})
         await self._create(name, attributes, new.tags)
         return {"name": name, "created_dead_letter_queue": dead}
 

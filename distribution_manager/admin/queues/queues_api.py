@@ -13,9 +13,8 @@ from distribution_manager.admin.monitoring.consumers_api import ConsumersApi
 from distribution_manager.admin.route_dispatch import Call, handles
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.queue_config.pause_attributes import pause_of
-from distribution_manager.core.queue_config.queue_attributes import DEFAULTS
+from distribution_manager.core.queue_config.queue_attributes import DEFAULTS, dead_letter_queue
 from distribution_manager.core.queue_config.topic_attributes import count_subscriptions
-from distribution_manager.service.queue_lookup import dead_letter_queue
 from shadowq.admin import routes
 from shadowq.admin.queues import QueuesPage, QueuesQuery, QueueSummary
 from shadowq.admin.traffic import Contents

@@ -167,6 +167,7 @@ class QueueMetadata(StoredRecord, frozen=True, dict=True):
     ``closed_to``: queues and topics that pointed at its name before it existed, and that its creator could not read.
     ``creator``: that principal's ARN, unless it could read all queues. service/consent.py explains both.
     ``compressed``: etcd and the log have its subscriptions as one attribute, since each change writes them all.
+    ``sources``, since version 7: what protects the queues that it follows or has followed (queue_config/protection.py).
     """
 
     queue_id: str
@@ -186,6 +187,7 @@ class QueueMetadata(StoredRecord, frozen=True, dict=True):
     creator: str = ""
     compressed: bool = False
     former_ids: tuple[str, ...] = ()
+    sources: tuple[QueueMetadata, ...] = ()
 
     @cached_property
     def fifo(self) -> bool:

@@ -49,6 +49,7 @@ from distribution_manager.core.etcd.records import (
 from distribution_manager.core.etcd.transactions import ABSENT, Change, KeyValue, Outcome, Snapshot
 from distribution_manager.core.metadata.idempotent_changes import DoneCalls
 from distribution_manager.core.metadata.redrive_tasks import RedriveTasks
+from distribution_manager.core.queue_config.protection import stated_pairs
 from distribution_manager.core.queue_config.queue_attributes import decode_queue
 from shadowq.protocol.commands import ShardKey
 
@@ -88,6 +89,12 @@ class Directory:
         """By queue id, 16 hex digits."""
         self.queue_ids: dict[str, str] = {}
         """Queue ids by name."""
+        self.sources: dict[str, Counter[str]] = {}
+        """By a follower's name: its sources' names, each with the number of records that say so (followers.py)."""
+        self.followers: dict[str, Counter[str]] = {}
+        """The same pairs, by the source's name."""
+        self.queue_changes = 0
+        """It rises with each change of a queue's record or name."""
         self.names: list[str] = []
         """The names that etcd has for queues, sorted. Their values may be unreadable."""
         self.tombstones: dict[str, Tombstone] = {}
@@ -253,6 +260,9 @@ class Directory:
             self._uncount(name)
             for replica in record.replicas:
                 self.replica_counts[replica.node] += 1
+        elif prefix == "meta":
+            self._count_pairs(self.queues.get(name), -1)
+            self._count_pairs(record, 1)
         table.records[item.key if table.whole_key else name] = value
         self._mark_readable(item.key)
         if table.notice:
@@ -301,6 +311,7 @@ class Directory:
             self.changed.append((prefix, name))
 
     def _list_name(self, name: str, *, listed: bool) -> None:
+        self.queue_changes += 1
         place = bisect_left(self.names, name)
         was_listed = self.names[place : place + 1] == [name]
         self.names[place : place + was_listed] = [name] if listed else []
@@ -309,8 +320,21 @@ class Directory:
         table = self._tables.get(prefix)
         if prefix == "shards":
             self._uncount(name)
+        elif prefix == "meta":
+            self._count_pairs(self.queues.get(name), -1)
         if table is not None:
             table.records.pop(key if table.whole_key else name, None)
+
+    def _count_pairs(self, queue: QueueMetadata | None, step: int) -> None:
+        self.queue_changes += 1
+        for source, follower in stated_pairs(queue) if queue else ():
+            for index, name, other in (self.sources, follower, source), (self.followers, source, follower):
+                counts = index.setdefault(name, Counter())
+                counts[other] += step
+                if counts[other] <= 0:
+                    del counts[other]
+                if not counts:
+                    del index[name]
 
     def _uncount(self, shard: ShardKey) -> None:
         if (known := self.shards.get(shard)) is not None:

@@ -141,7 +141,7 @@ def change_queue(
     logged_version: int = 0,
     grows: bool = False,
     provided: Mapping[str, str | None] = MappingProxyType({}),
-    check: Callable[[QueueMetadata, QueueMetadata], None] = lambda before, after: None,
+    check: Callable[[QueueMetadata, QueueMetadata], QueueMetadata] = lambda before, after: after,
 ) -> Generator[Transaction, Outcome, QueueMetadata]:
     """Sets attributes and tags; a value of None removes one.
 
@@ -149,7 +149,7 @@ def change_queue(
     a backup, and the newest one is being put back (recovery/stale_queue_records.py).
     ``grows``: from now on, the cluster decides the ShadowFactor (placement/default_shadow_factor.py).
     ``provided``: attributes that must still have these values (None: must not be set), or nothing is changed.
-    ``check``: gets the record that is replaced, and the new one. If it raises, nothing is changed.
+    ``check``: gets the record that is replaced, and the new one. It returns what is written, or raises.
     Raises NoSuchQueueError, ChangedMeanwhileError, ShardConflictError, QueueBusyError.
     """
 
@@ -166,7 +166,7 @@ def change_queue(
             modified_ms=now_ms,
             version=before.version + 1,
         )
-        check(before, after)
+        after = check(before, after)
         if attributes and (reason := conflict(after)):
             raise ShardConflictError(reason)
         return after

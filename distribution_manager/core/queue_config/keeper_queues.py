@@ -2,7 +2,7 @@
 
 Model: a source has one *keeper*, whose name has the source's id. It is an ordinary queue, made at the first need
 (service/keepers.py). Until it exists, the messages wait in the source's outbox.
-Invariants: it is placed and encrypted like its source. No access key reads or deletes it, whatever its grants match.
+Invariants: it has just the protection of its source. No access key reads or deletes it, whatever its grants match.
 """
 
 import json
@@ -10,9 +10,7 @@ import re
 from collections.abc import Mapping
 
 from distribution_manager.core.etcd.records import QueueMetadata
-from distribution_manager.core.queue_config.history_attributes import HISTORY
-from distribution_manager.core.queue_config.queue_attributes import ALLOWED_REGIONS, asked_encryption
-from shadowq.protocol.dead_letter_queues import ENCRYPTED
+from distribution_manager.core.queue_config.protection import protection_of
 from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX, RETENTION_SECONDS_MAX
 from shadowq.protocol.topics import TOPIC_PREFIX
 
@@ -44,14 +42,8 @@ def source_of(keeper: QueueMetadata, queues: Mapping[str, QueueMetadata]) -> Que
     return next((one for one in queues.values() if wanted in one.former_ids), None) if is_keeper(keeper.name) else None
 
 
-def inherited(source: QueueMetadata) -> dict[str, str]:
-    """Return the attributes in which a keeper follows its source. Those that it must not have are empty."""
-    attributes = {name: source.attributes.get(name, "") for name in (ALLOWED_REGIONS, HISTORY)}
-    return attributes | {ENCRYPTED: "true" if asked_encryption(source.attributes) else ""}
-
-
 def keeper_attributes(source: QueueMetadata) -> dict[str, str]:
-    attributes = inherited(source) | {
+    attributes = protection_of(source) | {
         "FifoQueue": "true" if source.fifo else "",
         "MessageRetentionPeriod": str(RETENTION_SECONDS_MAX),
         "Policy": json.dumps({"Version": "2012-10-17", "Statement": [_DENY]}),

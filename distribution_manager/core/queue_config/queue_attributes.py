@@ -72,6 +72,8 @@ SHADOW_FACTOR_MAX = 6
 
 ALLOWED_REGIONS = "AllowedRegions"
 """ShadowQ's own, like all that follow: the regions that may hold replicas, separated by commas."""
+ALLOWED_EXPORTS, ALLOWED_EXPORTS_TAG = "AllowedExports", "shadowq:allowed-exports"
+"""The queues that may store this one's messages outside those regions. A name that ends with * is a prefix."""
 PREFERRED_PRIMARY_REGION = "PreferredPrimaryRegion"
 """The region that should hold the primary as long as one of its nodes can."""
 FAILBACK = "Failback"
@@ -89,6 +91,7 @@ PROMOTION_DISK_FREE_PERCENT = "PromotionDiskFreePercent"
 PLACEMENT_TAGS: Mapping[str, str] = {
     SHADOW_FACTOR_TAG: SHADOW_FACTOR,
     "shadowq:allowed-regions": ALLOWED_REGIONS,
+    ALLOWED_EXPORTS_TAG: ALLOWED_EXPORTS,
     "shadowq:preferred-primary-region": PREFERRED_PRIMARY_REGION,
     "shadowq:failback": FAILBACK,
     "shadowq:promotion-message-rate": PROMOTION_MESSAGE_RATE,
@@ -284,6 +287,12 @@ def redrive_policy(text: str) -> tuple[str, int] | None:
     if not isinstance(target, str) or count is None:
         return None
     return name_in_arn(target), int(count)
+
+
+def dead_letter_queue(queue: QueueMetadata) -> str:
+    """Returns the name of the queue's dead-letter queue, or "" if it has none."""
+    text = queue.attributes.get("RedrivePolicy")
+    return ((text and redrive_policy(text)) or ("", 0))[0]
 
 
 def redrive_allows(text: str, source: str) -> bool:

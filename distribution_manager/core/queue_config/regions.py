@@ -4,11 +4,13 @@ Invariant: every move and every setting asks these functions. An operator's comm
 """
 
 from distribution_manager.core.etcd.records import QueueMetadata
-from distribution_manager.core.queue_config.queue_attributes import ALLOWED_REGIONS, region_names
+from distribution_manager.core.queue_config.queue_attributes import (
+    ALLOWED_EXPORTS,
+    ALLOWED_EXPORTS_TAG,
+    ALLOWED_REGIONS,
+    region_names,
+)
 from shadowq.protocol.dead_letter_queues import regions_beyond
-
-ALLOWED_EXPORTS, ALLOWED_EXPORTS_TAG = "AllowedExports", "shadowq:allowed-exports"
-"""The queues that may store this one's messages outside its regions. A name that ends with * is a prefix."""
 
 
 def exports_to(source: QueueMetadata, target: str) -> bool:

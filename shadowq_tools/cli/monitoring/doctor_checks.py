@@ -477,6 +477,12 @@ def _ineffective_denies(look: Look) -> Iterator[Finding]:
         yield Finding("ineffective-deny", name, "its Policy claims a protection that it does not give", why)
 
 
+def _region_leaks(look: Look) -> Iterator[Finding]:
+    found = {link: why for one in look.checkups.values() for link, why in one.get("region_leaks", {}).items()}
+    for link, why in sorted(found.items()):
+        yield Finding("region-leak", link, "this link takes messages out of their AllowedRegions", why)
+
+
 def _queues(names: list[str]) -> str:
     """A queue may be among the ``names`` once for each shard."""
     names = list(dict.fromkeys(names))
@@ -489,6 +495,7 @@ CHECKS: Final[tuple[Callable[[Look], Iterator[Finding]], ...]] = (
         _storage,
         _replicas,
         _forbidden_regions,
+        _region_leaks,
         _decisions,
         _etcd,
         _full_etcd,

@@ -252,6 +252,18 @@ def test_a_completion_event_goes_to_no_queue_of_another_creator() -> None:
     assert [("for ann." in one.content.body, one.source) for one in site.kept()] == [(True, "replies")] * 2
 
 
+@pytest.mark.parametrize(("exports", "is_kept"), [("other", True), ("replies", False)])
+def test_a_completion_event_stays_in_the_regions_of_its_task(exports: str, is_kept: bool) -> None:
+    site = Site("replies", source="q")
+    site.world.ask(Submit([Content("t", task=TaskOptions(reply_to="replies", reply_owner="ann"))]))
+    site.change("q", attributes={"AllowedRegions": "a,b,c", "AllowedExports": exports})
+    (task,) = site.world.ask(Receive(10))[1].messages
+    site.world.ask(Delete([(task.key, task.delivery)], ("the result",)))
+    site.world.run(5_000)
+    assert len(site.held("replies")) == (not is_kept)
+    assert not is_kept or "the result" in site.kept()[0].content.body
+
+
 def test_a_completion_event_of_a_fifo_queue_is_kept_apart_from_its_dead_letters() -> None:
     site = Site("dead.fifo", source="q.fifo")
     policy = '{"deadLetterTargetArn": "arn:aws:sqs:r:0:dead.fifo", "maxReceiveCount": 1}'

@@ -101,20 +101,6 @@ async def test_schedules_need_the_managers_key_to_count_as_encrypted(manager: Me
         assert asked.items() <= queues.reported_attributes(await call()).items()
 
 
-@pytest.mark.parametrize("by_tag", [False, True])
-async def test_a_queue_is_confined_only_after_its_own_dead_letter_queue(manager: MemoryManager, by_tag: bool) -> None:
-    queues = manager.queues
-    change = ({}, {"shadowq:allowed-regions": "a b c"}) if by_tag else ({"AllowedRegions": "a,b,c"}, {})
-    dead = await queues.create_queue("q-dead", {}, {})
-    queue = await queues.create_queue("q", redrive("q-dead"), {})
-    for regions in ("", "b,c,d"):
-        dead = await queues.change_queue(dead, INTERNAL, {"AllowedRegions": regions})
-        with pytest.raises(InvalidAttributeError, match="first set AllowedRegions=a,b,c on q-dead"):
-            await queues.change_queue(queue, INTERNAL, *change)
-    await queues.change_queue(dead, INTERNAL, *change)
-    assert (await queues.change_queue(queue, INTERNAL, *change)).attributes["AllowedRegions"] == "a,b,c"
-
-
 async def test_a_dead_letter_queue_of_another_account_is_refused(manager: MemoryManager) -> None:
     queues = manager.queues
     await queues.create_queue("dead", {}, {})

@@ -18,7 +18,7 @@ class Polls:
         self.timers, self.checks, self.denied = [], 0, set()
         self.queue, self.key = SimpleNamespace(attributes={"Policy": policy}), Principal("first")
         self.principal = Principal("first", look_up=self._look_up)
-        self.permissions = WaitingPermissions(lambda _: self.queue)
+        self.permissions = WaitingPermissions(lambda _: [self.queue])
         self.waits = {address: Wait() for address in "abc"}
         for address, wait in self.waits.items():
             self.permissions.add(self.principal, "q", wait, lambda address=address: self._refusal(address))

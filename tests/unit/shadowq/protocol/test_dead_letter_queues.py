@@ -2,7 +2,7 @@
 
 import pytest
 
-from shadowq.protocol.dead_letter_queues import confinement, dead_letter_queue_attributes, dead_letter_queue_name
+from shadowq.protocol.dead_letter_queues import dead_letter_queue_attributes, dead_letter_queue_name
 
 
 @pytest.mark.parametrize(
@@ -25,19 +25,8 @@ def test_it_stays_in_the_allowed_regions():
     assert dead_letter_queue_attributes({"ShadowFactor": "0"}) == kept
 
 
-@pytest.mark.parametrize(
-    ("allowed", "dead", "shadows"),
-    [
-        ("", {}, None),
-        ("a b", {"AllowedRegions": "a,b"}, None),
-        ("a,b", {"AllowedRegions": "b"}, None),
-        ("a,b", {}, "1"),
-        ("a,b,c,d", {"AllowedRegions": "a,e", "ShadowFactor": "1"}, "1"),
-    ],
-)
-def test_an_existing_one_is_confined_only_if_it_may_store_elsewhere(allowed, dead, shadows):
-    changes = {"AllowedRegions": allowed, "ShadowFactor": shadows} if shadows else {}
-    assert confinement({"AllowedRegions": allowed}, dead) == changes
+def test_it_keeps_no_longer_history():
+    assert dead_letter_queue_attributes({"HistorySeconds": "0"})["HistorySeconds"] == "0"
 
 
 def test_dead_letters_are_encrypted_like_their_source():

@@ -384,6 +384,12 @@ def test_a_paused_queue_is_a_finding_that_blames_neither_limits_nor_consumers(lo
     assert not list(own_limits(queue))
 
 
+def test_a_link_that_leaves_the_regions_is_named_once(look: Look) -> None:
+    for manager in ("m-a", "m-b"):
+        look.checkups[manager]["region_leaks"] = {"orders to failed": "Queue failed could store messages of orders"}
+    assert found(look) == [("region-leak", "orders to failed")]
+
+
 def test_a_stored_deny_without_effect_is_named_once(look: Look) -> None:
     for manager in ("m-a", "m-b"):
         look.checkups[manager]["ineffective_denies"] = {"orders": "A Deny for sqs:ListQueues has no effect"}
