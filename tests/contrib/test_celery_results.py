@@ -193,6 +193,21 @@ def test_results_and_replies_follow_regions_that_change_under_a_consumer(
     assert len(taken) == 1
 
 
+def test_results_and_replies_follow_the_history_setting_of_a_served_queue(url: str) -> None:
+    queues, taken = queues_at(url), []
+    with client(url) as app, app.connection() as connection:
+        channel = connection.default_channel
+        channel.serves_celery, channel.protect_results = True, app.backend.protect_like
+        channel.queue_declare("earlier", auto_delete=True)
+        app.send_task("work")
+        channel.basic_consume("celery", False, taken.append, "tag")
+        connection.drain_events(timeout=WAIT_S)
+        channel.queue_declare("later", auto_delete=True)
+        queues.change("celery", {"HistorySeconds": "0"})
+        for name in (QUEUE, "celery-dead", "earlier", "later"):
+            assert queues.attributes(name, "HistorySeconds") == {"HistorySeconds": "0"}, name
+
+
 def test_a_temporary_task_queue_does_not_narrow_results_again(url: str) -> None:
     queues, taken = queues_at(url), []
     with client(url) as app, app.connection() as connection:

@@ -98,6 +98,11 @@ class Backend(KeyValueStoreBackend):
         with contextlib.suppress(OperationalError, ImproperlyConfigured):
             self._store.confine(regions, anew=True)
 
+    def protect_like(self, queue: str) -> None:
+        """Lets the results follow a task queue's protection. A worker repeats this, so a failure does not last."""
+        with contextlib.suppress(OperationalError, ImproperlyConfigured):
+            self._store.protect_like(queue)
+
     def wait_for(self, *arguments: Any, on_interval: Callable[[], object] | None = None, **options: Any) -> Any:
         """``on_interval`` raises a parent's error. As on Redis, that comes before the ChordError that it causes."""
         meta = super().wait_for(*arguments, on_interval=on_interval, **options)

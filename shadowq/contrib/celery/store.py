@@ -58,6 +58,11 @@ class Store:
                 self._prepare(regions)
             self._confined.add(regions)
 
+    def protect_like(self, queue: str) -> None:
+        with self._celery_errors():
+            self._prepare(self._regions)
+            self._queues.protect(self._queue, queue)
+
     def get(self, key: str) -> bytes:
         return self.get_many([key])[0]
 

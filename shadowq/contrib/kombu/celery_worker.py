@@ -318,6 +318,7 @@ def install() -> None:
     def create_handler(consumer: Any, *arguments: Any, **options: Any) -> Any:
         if isinstance(channel := getattr(consumer.task_consumer, "channel", None), Channel):
             channel.serves_celery, channel.confine_results = True, getattr(consumer.app.backend, "confine", None)
+            channel.protect_results = getattr(consumer.app.backend, "protect_like", None)
         return create_task_handler(consumer, *arguments, **options)
 
     strategy.create_request_cls, Consumer.create_task_handler = create_class, create_handler

@@ -144,6 +144,8 @@ class Channel(virtual.Channel):
     """Whether a Celery worker takes its tasks from it."""
     confine_results: Callable[[str], None] | None = None
     """That worker's result backend learns new regions of a task queue through it."""
+    protect_results: Callable[[str], None] | None = None
+    """It learns the task queue's name through this."""
     _joins = False
     """This tells whether kombu is publishing a task in a transaction, which must not wait for declarations."""
 
@@ -313,6 +315,8 @@ class Channel(virtual.Channel):
     def _confine(self, queue: str) -> None:
         if self.serves_celery and (regions := self.session.topology.confine(queue)) and self.confine_results:
             self.confine_results(regions)
+        if self.serves_celery and self.session.topology.protect(queue) and self.protect_results:
+            self.protect_results(queue)
 
     def basic_cancel(self, consumer_tag: str) -> None:
         if (subscription := self._subscriptions.pop(consumer_tag, None)) is not None:

@@ -2,8 +2,8 @@
 
 Model: the sender routes. Bindings are in a shared table for each exchange. A temporary queue has an expiry time in
 another table. Whoever has declared the queue keeps moving that time, and deletes the expired queues of others.
-Temporary queues carry arguments and results of any task queue. So the first page of their table has the regions that
-all served task queues allow, and each of them follows it. So does a durable queue for events or remote control,
+Temporary queues carry arguments and results of any task queue. So the first page of their table has the protection
+of all served task queues, and each of them follows it. So does a durable queue for events or remote control,
 which has a row there that never expires.
 Invariant: only a queue that was created as ``exclusive`` or ``auto_delete`` is ever deleted without being asked.
 """
@@ -20,6 +20,7 @@ from shadowq.contrib.kombu.tables import VALUE_CHARACTERS_MAX, Table
 from shadowq.contrib.queues import REGIONS, Queues, digest
 from shadowq.contrib.sqs_client import NoSuchQueueError, RefusedError, UnavailableError
 from shadowq.contrib.threads import in_parallel
+from shadowq.protocol.dead_letter_queues import PROTECT_LIKE
 from shadowq.protocol.errors import ShadowQError
 
 TEMPORARY_TAG: Final = "kombu:temporary"
@@ -27,6 +28,8 @@ DURABLE: Final = "durable"
 RENEWAL_S: Final = 120.0
 EXPIRY_S_MIN: Final = 600.0
 """It allows for some failed renewals, and for clients whose clocks differ by minutes."""
+PROTECTION_CHECK_S: Final = 60.0
+"""A worker checks so often that the shared queues follow its task queue, since one may have been created anew."""
 
 log = logging.getLogger(__name__)
 
@@ -85,6 +88,7 @@ class Topology:
         self._bound: set[Binding] = set()
         self._postponed: set[str] = set()
         self._applied_regions: dict[str, str] = {}
+        self._protected_until: dict[str, float] = {}
         self._expiries = Table(queues, "temporary")
         self._closed = threading.Event()
         self._renewing = False
@@ -146,7 +150,10 @@ class Topology:
 
     def _follow_regions(self, queue: str) -> None:
         self._expiries.create()
-        self._queues.narrow(queue, self._queues.attributes(self._expiries.first_page, REGIONS).get(REGIONS, ""))
+        page = self._queues.attributes(self._expiries.first_page, "All")
+        self._queues.narrow(queue, page.get(REGIONS, ""))
+        if PROTECT_LIKE in page:
+            self._queues.protect(queue, self._expiries.first_page)
 
     def prepare(self, queue: str) -> None:
         """Called by a worker that takes tasks from the queue."""
@@ -175,9 +182,23 @@ class Topology:
     def _narrow_temporary(self, regions: str) -> None:
         self._expiries.create()
         self._queues.narrow(self._expiries.first_page, regions)
+        in_parallel(lambda one: self._queues.narrow(one, regions), self._following())
+
+    def protect(self, queue: str) -> bool:
+        """Lets temporary queues follow a served task queue. Returns False if that needs no check now."""
+        is_temporary = self.declared.get(queue, Declaration()).temporary
+        if is_temporary or time.monotonic() < self._protected_until.get(queue, 0):
+            return False
+        with contextlib.suppress(RefusedError):  # A key that may not use the table has no temporary queues.
+            self._expiries.create()
+            if self._queues.protect(page := self._expiries.first_page, queue):
+                in_parallel(lambda one: self._queues.protect(one, page), self._following())
+        self._protected_until[queue] = time.monotonic() + PROTECTION_CHECK_S
+        return True
+
+    def _following(self) -> list[str]:
         rows = dict(self._expiries.rows()).items()
-        following = [one for one, expiry in rows if expiry == DURABLE or self._is_temporary(one)]
-        in_parallel(lambda one: self._queues.narrow(one, regions), following)
+        return [one for one, expiry in rows if expiry == DURABLE or self._is_temporary(one)]
 
     def delete(self, queue: str) -> None:
         for binding in self._bindings_of(queue):
