@@ -35,6 +35,7 @@ from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.browsing import Browse, Browsed, Cursor, Filter, Found, decode_browsed
 from shadowq.protocol.commands import Act, Content, Items, OutboxMessage, Refusal, Repair, encode
 from shadowq.protocol.damage import WITHHELD_MS, is_lost
+from shadowq.protocol.history import PURGE_JOB
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX, MIB
 from shadowq.protocol.tasks import NO_OPTIONS, Phase, TaskOptions, failures_bytes
@@ -222,7 +223,9 @@ class MessageBrowser:
         if job.verb == "copy":
             assert job.target is not None
             copies = [
-                OutboxMessage(one.message.key, one.message.message_id, self._copy_of(one), 0, target, redriven=True)
+                OutboxMessage(
+                    one.place or one.message.key, one.message.message_id, self._copy_of(one), 0, target, redriven=True
+                )
                 for one in found
                 if not is_lost(one.message.content)
             ]
@@ -230,7 +233,8 @@ class MessageBrowser:
                 await self._queues.accept(job.target, f"copy/{shard}/{job.id}", copies)
             return [Refusal.UNKNOWN_MESSAGE if is_lost(one.content) else None for one in messages]
         handles = [(one.key, one.delivery) for one in messages]
-        command = Repair(_ACTS[job.verb], handles, target, job.id if job.verb == "release" or queue.fifo else "")
+        is_named = job.verb == "release" or queue.fifo or job.id.startswith(PURGE_JOB)
+        command = Repair(_ACTS[job.verb], handles, target, job.id if is_named else "")
         _, _, result = await self._queues.execute(queue, shard, command, INTERNAL)
         assert isinstance(result, Items), "a Repair is answered by Items"
         return result.outcomes

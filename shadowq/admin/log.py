@@ -4,6 +4,8 @@ from typing import Required, TypedDict
 
 ACCEPT_GAPS = ". To accept an incomplete result, add --partial"
 """The text of an error ends like this if the history lacks something."""
+NOTHING_PUT_BACK = "nothing was put back: "
+"""The text of an error begins like this if an undo needs consent."""
 
 LogRange = TypedDict(
     "LogRange", {"shard": str, "from": str, "to": str, "since_ms": str, "until_ms": str, "partial": str}, total=False
@@ -59,6 +61,8 @@ class UndoOptions(Selection, total=False):
     rate: str
     dry_run: str
     again: str
+    operator_deletes: str
+    without: str
     partial: str
 
 
@@ -67,7 +71,8 @@ class UndoQuery(UndoOptions):
 
     ``consumer``: an access key, an address or a worker's name. The other filters are those of ``/admin/messages``.
     ``function``: its name. ``dry_run``, with any value: only count. ``again=1``: also messages that an undo has brought
-    back before. ``partial=1``: accept that the history lacks some. The same request again resumes it.
+    back before. ``operator_deletes=1``: also those that an operator has deleted. ``partial=1``: accept that the history
+    lacks some. ``without``: the properties that may be broken, with commas. The same request again resumes it.
     """
 
     queue: str
@@ -138,8 +143,11 @@ class ReplayLine(Line, total=False):
     """``type``: first "replay", then "progress" or "notice", at last "end" or "failed", with the ``next`` entry.
 
     ``messages`` are put back, of the deletions ``found``. Left out are sends that stored nothing (``left_out``), and
-    messages that are ``waiting``, ``cancelled``, ``returned`` before, or ``missing`` from the history. ``dependents``
-    are tasks that have run after one that comes back. ``horizon_ms``: nothing before this time was read; 0: no gap.
+    messages that are ``waiting``, ``cancelled``, ``returned`` before, ``missing`` from the history, ``expired``,
+    ``blocked`` by a failed dependency, ``operator_deletes``, or ``followers`` that Celery sends again by itself.
+    ``awaiting_redrive`` come back, and wait for a dead letter. ``dependents`` are tasks that have run after one that
+    comes back. ``refusals``: of a dry run, why the undo would be refused. ``horizon_ms``: nothing before this time was
+    read; 0: no gap.
     """
 
     id: str
@@ -157,6 +165,12 @@ class ReplayLine(Line, total=False):
     missing: int
     dependents: int
     dependent_ids: list[str]
+    expired: int
+    blocked: int
+    operator_deletes: int
+    followers: int
+    awaiting_redrive: int
+    refusals: list[str]
 
 
 class Step(TypedDict):

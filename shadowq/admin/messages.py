@@ -19,6 +19,7 @@ class MessagesQuery(TypedDict, total=False):
 
     ``cursor``: from the previous answer. A POST needs ``job``, a random string that makes it idempotent. ``to``: the
     target of a copy or move. ``rate``: an act takes at most so many messages per second.
+    A delete cancels its messages, unless its job begins with ``purge-``.
 
     ``bound``: from ``/admin/queues/contents``. Give it to every step of a dry run and of the act that follows. They
     then reach no later message, and no later queue of the same name. ``most``: the confirmed number, less what earlier

@@ -95,7 +95,7 @@ class Browse(Value, frozen=True):
 class Found(Value, frozen=True):
     """``until_unix_ms``: of a message that is delayed or in flight. ``shard``: as in Cursor.
 
-    ``consumer``: of a task in flight, if it is known.
+    ``consumer``: of a task in flight, if it is known. ``place``: pages are sorted by it; 0 stands for the key.
     """
 
     message: Received
@@ -104,6 +104,7 @@ class Found(Value, frozen=True):
     shard: int = 0
     failures: tuple[Failure, ...] = ()
     consumer: str = ""
+    place: int = 0
 
 
 class Browsed(Value, frozen=True):

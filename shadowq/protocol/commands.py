@@ -455,9 +455,18 @@ class Undo(Accept, frozen=True, tag=28):
 
     Its sender has read this log up to ``seen_seq``, and so knows which were brought back before. If another Undo has
     come since, this one is refused as OUTDATED. Otherwise the result is ``Reached``, with the seq of its entry.
+    The other fields count since version 7. ``places``: by number, the first key of a FIFO message that was back before.
+    ``awaited``: each of these groups delivers nothing behind this place, until a later Undo gives it 0, or none has
+    come for UNDO_HOLD_MS. ``waits``: (id of a waiting task, id of a dependency that will come back).
     """
 
     seen_seq: int = 0
+    places: dict[int, int] = {}
+    awaited: dict[str, int] = {}
+    waits: list[tuple[str, str]] = []
+
+    def place_of(self, number: int) -> int:
+        return self.places.get(number, number)
 
 
 class EraseHistory(Value, frozen=True, tag=29):

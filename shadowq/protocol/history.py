@@ -21,7 +21,11 @@ from shadowq.protocol.value import Value
 
 UNDONE, ERASED = "history/undone", "history/erased"
 """Among the sources of its Accepts, a shard keeps the seqs of its last Undo and its last erasure under these names."""
+UNDO_HOLD_MS = 60_000
+"""The groups that an undo has closed open again so long after its last command."""
 BY_OPERATOR = "an operator"
+PURGE_JOB = "purge-"
+"""An operator's delete whose job begins so is a purge. Any other cancels its messages."""
 SEARCHES_CACHED_MAX = 16
 HOLD_MS_MAX = 15 * 60_000
 """A hold outlasts its reader by this long, so that an interrupted undo or replay can be resumed."""

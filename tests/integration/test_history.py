@@ -119,6 +119,16 @@ def test_a_purge_is_undone_in_order(sqs, you, attributes):
     assert sorted(found, key=(lambda body: body[0]) if attributes.get("fifo") else None) == sorted(sent)
 
 
+def test_a_purge_by_the_command_line_is_undone_but_not_its_delete(sqs, you):
+    queue, since = Queue(sqs), moment()
+    for body in "harmful", "purged":
+        queue.send(body)
+    you.says("messages", "delete", queue.name, "--body", "harmful")
+    you.says("queues", "purge", queue.name, "--yes")
+    assert you.result("undo", queue.name, "--since", since)["messages"] == 1
+    assert bodies(consume(queue, 1)) == ["purged"]
+
+
 def test_an_undo_keeps_due_times_and_leaves_out_what_was_cancelled(sqs, you):
     queue, since = Queue(sqs, StatusRetentionSeconds=600), moment()
     queue.send("tomorrow", delay_seconds=86_400, name="later")
@@ -139,7 +149,10 @@ def test_a_task_starts_again_and_its_dependents_are_reported(sqs, you):
     until = moment()
     assert bodies(consume(queue, 1)) == ["child"]
     assert queue.status(parent)["state"] == "done"
-    result = you.result("undo", queue.name, "--since", since, "--until", until)
+    undo = "undo", queue.name, "--since", since, "--until", until
+    assert "nothing was put back" in (refusal := you.fails(*undo))
+    assert refusal.rstrip().endswith("add --without dependencies")
+    result = you.result(*undo, "--without", "dependencies")
     assert (result["messages"], result["dependent_ids"]) == (1, [child])
     assert queue.status(parent)["state"] == queue.status("parent")["state"] == "waiting"
     assert bodies(consume(queue, 1)) == ["parent"]
@@ -154,7 +167,8 @@ def test_a_task_that_an_operator_has_deleted_waits_for_its_dependency_again(sqs,
     queue.send("child", after="done,parent")
     since = moment()
     you.says("messages", "delete", queue.name, "--body", "child")
-    assert you.result("undo", queue.name, "--since", since)["messages"] == 1
+    assert "left out: 1 that an operator deleted" in you.says("undo", queue.name, "--since", since)
+    assert you.result("undo", queue.name, "--since", since, "--operator-deletes")["messages"] == 1
     (parent,) = queue.receive()
     queue.delete(parent)
     assert bodies([parent, *consume(queue, 1)]) == ["parent", "child"]

@@ -9,9 +9,16 @@ _HISTORY = "distribution_manager/admin/operation_log"
 UNDO_MUTATIONS = (
     Mutation(
         "undo: a shard takes it from a sender that has missed another one",
-        f"{NODE}/machine/commands/sending.py",
+        f"{NODE}/machine/commands/undoing.py",
         "if state.accepted.last_of(UNDONE) > command.seen_seq:",
         "if False:",
+        "undo",
+    ),
+    Mutation(
+        "undo: a FIFO message returns behind its group",
+        f"{NODE}/machine/commands/undoing.py",
+        "priority_order.put_back(state, task, command.place_of(number))",
+        "pass",
         "undo",
     ),
     Mutation(

@@ -25,14 +25,16 @@ from distribution_manager.admin.operation_log.replay import _Replay
 from distribution_manager.admin.operation_log.selection import Wanted
 from distribution_manager.admin.operation_log.undo import _Undo
 from distribution_manager.core.manager_messages import Verdict
-from distribution_manager.service.errors import QueueUnavailableError
+from distribution_manager.service.errors import OperationRefusedError, QueueUnavailableError
+from distribution_manager.service.results import RefusalReason
 from shadow_nodes.core import history
 from shadow_nodes.core.machine import Machine
 from shadowq.protocol.answers import decode_msgpack
-from shadowq.protocol.commands import Accept, Purge, Refused, Send, encode
+from shadowq.protocol.commands import Accept, Batch, Purge, Refusal, Refused, Send, encode
 from shadowq.protocol.errors import CorruptError, DamagedError, RejectedError
 from shadowq.protocol.history import Search, Searched
 from shadowq.protocol.log_pages import encode_page
+from shadowq.protocol.moves import Property
 from shadowq.protocol.prerelease import sent_id
 from shadowq.protocol.versions import NEWEST
 from tests.cluster.loop import MS, SECOND
@@ -120,14 +122,13 @@ class Call:
         _, verdict, result, summary = await Wait(partial(self.process.submit, shard, command, 0))
         if verdict is not Verdict.DONE or isinstance(result, Refused):
             self.world.happened["refused undos"] += isinstance(result, Refused)
+            if result == Refused(Refusal.ADOPTING):
+                raise OperationRefusedError(RefusalReason.ADOPTING)
             raise QueueUnavailableError("no answer")
         return result, summary
 
     async def summarize(self, queue, shard):
         return (await self._submit(shard, None))[1]
-
-    async def summarize_all(self, queue):
-        return {}
 
     async def execute(self, queue, shard, command, principal):
         return 0, 0, (await self._submit(shard, command))[0]
@@ -240,7 +241,8 @@ class UndoingWorld(World):
         since_ms, until_ms = self._wanted[:2]
         part = sorted(self.random.randint(since_ms, until_ms) for _ in range(2))
         wanted = Wanted(*part) if self.working else self._wanted
-        await undo.run({queue.home: await undo.plan(queue.home, wanted)}, 0, dry_run=False)
+        undo.without = frozenset({Property.ORDER})  # Consumers go on, and handle later messages.
+        await undo.run(wanted, 0, dry_run=False)
 
     async def _replay(self, target, queue, call):
         last_seq, sending = self._last_seqs[queue.name], batches.Batches(partial(call.accept, target, "replay/1"))
@@ -262,6 +264,8 @@ class UndoingWorld(World):
             came, first_seqs, left_ms, unseen = self._comings_and_goings(queues[name].home)
             lost = {one for one, ms in left_ms.items() if self._wanted.since_ms <= ms <= self._wanted.until_ms}
             sent = {one for one, seq in first_seqs.items() if seq <= last_seq}
+            if queues[name].fifo:
+                findings += [("undo", f"{name}: {text}") for text in self._overtakings(queues[name].home)][:3]
             copied = self._replayed(queues[COPY + name].home)
             for act, due, got in ("undo", lost, came - Counter(first_seqs.keys())), ("replay", sent, copied):
                 missing = due - got.keys() - unseen if self._endings[act, name] == "done" else ()
@@ -270,6 +274,23 @@ class UndoingWorld(World):
                 findings += [(act, f"{name}: {one} came {got[one]} times too many, or twice") for one in wrong[:3]]
                 self.happened[f"{act} messages"] += len(got)
         return findings
+
+    def _overtakings(self, shard):
+        """A delivery overtakes each message of its group that was first sent earlier, and that stays behind."""
+        machine, held, first_keys = Machine(), {}, {}
+        for _, entry in sorted(self.watch.applied.get(shard, {}).items()):
+            given = {
+                one.key: one for result in machine.apply(entry) if isinstance(result, Batch) for one in result.messages
+            }
+            before, held = held, {one.key: one for one in machine.browse()}
+            for key, one in held.items():
+                first_keys.setdefault(one.message_id, key)
+            staying = [one for key, one in held.items() if key in before and key not in given]
+            for key, one in given.items():
+                if key in before and one.delivery > before[key].delivery:
+                    earlier = (other for other in staying if other.content.group_id == one.content.group_id)
+                    if any(first_keys[other.message_id] < first_keys[one.message_id] for other in earlier):
+                        yield f"{one.message_id} has overtaken an earlier message of its group"
 
     def _replayed(self, shard):
         """The drain sends messages of its own there."""

@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 from distribution_manager.admin.operation_log.log_reader import IncompleteError
 from distribution_manager.core.limits import MESSAGES_PER_ACCEPT_MAX
@@ -15,10 +16,21 @@ TRIES_MAX = 20
 BATCHES_PER_SECOND_MIN = 5
 
 
+async def until_answered(send: Callable[[], Awaitable[None]]) -> None:
+    """Raises what ``send`` does, but QueueUnavailableError only after many attempts."""
+    for number in range(1, TRIES_MAX + 1):
+        try:
+            return await send()
+        except QueueUnavailableError as error:
+            if number == TRIES_MAX or isinstance(error, IncompleteError):
+                raise
+            await asyncio.sleep(RETRY_SECONDS)
+
+
 class Batches:
     """``send`` stores a batch once, however often it is called. ``rate`` is in messages per second, or 0 for any.
 
-    The methods raise what ``send`` does, but QueueUnavailableError only after many attempts.
+    The methods raise what ``until_answered`` does.
     """
 
     def __init__(self, send: Callable[[list[OutboxMessage]], Awaitable[None]], rate: int = 0) -> None:
@@ -43,12 +55,5 @@ class Batches:
         if self._rate:
             await asyncio.sleep(self._due_s - time.monotonic())
             self._due_s = time.monotonic() + len(self.waiting) / self._rate
-        for number in range(1, TRIES_MAX + 1):
-            try:
-                await self._send(self.waiting)
-                break
-            except QueueUnavailableError as error:
-                if number == TRIES_MAX or isinstance(error, IncompleteError):
-                    raise
-                await asyncio.sleep(RETRY_SECONDS)
+        await until_answered(partial(self._send, self.waiting))
         self.waiting, self._waiting_bytes = [], 0

@@ -42,8 +42,8 @@ from distribution_manager.admin.operation_log.selection import (
     Courses,
     MessageState,
     Wanted,
+    again,
     arrivals,
-    with_due_time,
 )
 from distribution_manager.admin.route_dispatch import Call, handles
 from distribution_manager.core.etcd.records import QueueMetadata, number_of
@@ -55,6 +55,7 @@ from shadowq.admin import routes
 from shadowq.admin.log import ReplayLine, ReplayQuery
 from shadowq.protocol.commands import OutboxMessage, Purge, Recipient, Undo
 from shadowq.protocol.message_rules import unpack_attributes
+from shadowq.protocol.moves import Move
 from shadowq.protocol.topics import copy_for, is_topic
 
 REPLAY_ID = re.compile(r"[0-9a-f]{16}", re.ASCII)
@@ -206,9 +207,8 @@ class _Replay:
         elif self.copier is not None:
             return self.copier.copy(arrival, arrived_ms)
         else:
-            content = with_due_time(
-                arrival, arrived_ms, now_ms, 1000 * int(self.source.attributes.get("DelaySeconds", 0))
-            )
+            delay_ms = 1000 * int(self.source.attributes.get("DelaySeconds", 0))
+            content = again(Move.REPLAY, arrival, arrived_ms, now_ms, queue_delay_ms=delay_ms)
             return OutboxMessage(arrival.number, arrival.identity, content, now_ms, "")
         return None
 

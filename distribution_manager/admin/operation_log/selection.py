@@ -17,22 +17,20 @@ from msgspec.structs import astuple, replace
 
 from distribution_manager.admin.operation_log.log_reader import LoggedEntry
 from distribution_manager.service.causes import function_of
-from shadowq.protocol import commands
+from shadowq.protocol import commands, moves, reruns
 from shadowq.protocol.browsing import Filter
 from shadowq.protocol.commands import Content, Heading, Operation, OutboxMessage, Published, ShardKey, Undo
-from shadowq.protocol.history import BY_OPERATOR, Fate, Identity, is_wanted
-from shadowq.protocol.ids import message_id
+from shadowq.protocol.history import BY_OPERATOR, PURGE_JOB, Fate, Identity, is_wanted
 from shadowq.protocol.log_pages import Given, Repeated, Taken
-from shadowq.protocol.message_rules import unpack_attributes
+from shadowq.protocol.moves import NO_CONSENT, Consent, Move
 from shadowq.protocol.prerelease import sent_id
-from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX, NO_OPTIONS
+from shadowq.protocol.tasks import NO_OPTIONS, Phase
 
 PLACE_BITS = 12
 """A message's number is its entry's seq, its operation's place and its own place. Each place has this many bits."""
 KEYS_PER_PAGE = 4_096
 REFERENCES_MAX = 1_000_000
-"""An undo remembers so many ids and names of tasks. Beyond that, tasks keep all their dependencies."""
-DEPENDENTS_NAMED_MAX = 20
+"""A replay remembers so many ids and names of tasks."""
 
 
 class Arrival(NamedTuple):
@@ -55,10 +53,15 @@ class Counts(msgspec.Struct):
     purges: int = 0
     waiting: int = 0
     cancelled: int = 0
+    expired: int = 0
+    blocked: int = 0
+    followers: int = 0
     returned: int = 0
     missing: int = 0
     dependents: int = 0
     dependent_ids: list[str] = []
+    operator_deletes: int = 0
+    awaiting_redrive: int = 0
 
 
 def arrivals(logged: LoggedEntry, counts: Counts | None = None) -> Iterator[Arrival]:
@@ -105,22 +108,31 @@ def _offered(logged: LoggedEntry, index: int) -> Iterator[tuple[bool | None, Ide
             yield is_new, moved.id_at_target(session, operation.counter, place), moved.content, moved
 
 
-def with_due_time(arrival: Arrival, arrived_ms: int, now_ms: int, queue_delay_ms: int) -> Content:
-    """Return its content, which keeps its priority and waits until the time at which it was due at first.
+def again(
+    move: Move,
+    arrival: Arrival,
+    arrived_ms: int,
+    now_ms: int,
+    *,
+    queue_delay_ms: int,
+    after: tuple[str, ...] = (),
+    without: Consent = NO_CONSENT,
+    is_marked: bool = True,
+) -> Content:
+    """Return the content with which it comes back. It waits for the ids ``after``, and until it was due at first.
 
-    A unique key becomes one that no other message has. Without any, Celery would take the task for a redriven one.
+    ``is_marked``: it also waits for dependencies that are unknown, or dead letters.
     """
-    content, options = arrival.content, arrival.content.task or NO_OPTIONS
+    content, options, carried = arrival.content, arrival.content.task or NO_OPTIONS, arrival.carried
     delay_ms = queue_delay_ms if content.delay_ms is None else content.delay_ms
-    is_sent = arrival.carried is None or arrival.carried.copy or type(arrival.command) is commands.AcceptRows
-    delay_ms = max(options.delay_ms, delay_ms * is_sent)  # A queue delays nothing that is moved or put back.
+    is_sent = carried is None or carried.copy or type(arrival.command) is commands.AcceptRows
+    delay_ms = max(options.delay_ms, delay_ms) * is_sent  # A queue delays nothing that is moved or put back.
     due_ms = max(arrived_ms + delay_ms, options.delay_until_unix_ms)
-    is_held = due_ms > now_ms and due_ms > arrived_ms and not (arrival.carried and arrival.carried.source)
-    kept = replace(NO_OPTIONS, priority=options.priority, delay_until_unix_ms=due_ms if is_held else 0)
-    keys = [value for name, _, value in unpack_attributes(content.attributes) if name == "shadowq.unique-key"]
-    if keys and not str(keys[0]).startswith(EXCLUSIVE_KEY_PREFIX):
-        kept = replace(kept, unique_key=f"{message_id(*arrival.identity)} {arrival.number} {now_ms}")
-    return replace(content, task=None if kept == NO_OPTIONS else kept)
+    due_ms = due_ms if due_ms > max(now_ms, arrived_ms) else 0
+    if content.task is not None or due_ms or after:
+        options = moves.as_of(options, due_ms, after, now_ms if after and is_marked else 0)
+        content = replace(content, task=moves.carry(move, options, without))
+    return reruns.marked(content, now_ms)
 
 
 class MessageState(enum.IntEnum):
@@ -131,11 +143,11 @@ class MessageState(enum.IntEnum):
     ENDED = 2
     CANCELLED = 3
     REMOVED = 4
-    DELETED = 5
-    """This and the next two mean that the undo's times and consumer match. Otherwise the message has ENDED."""
-    PURGED = 6
-    DISCARDED = 7
-    """An operator has deleted it, so it may not have run."""
+    DEAD_LETTERED = 5
+    DELETED = 6
+    """This and the next mean that the undo's times and consumer match. Otherwise it has ENDED, or was REMOVED."""
+    PURGED = 7
+    """A message that an operator has deleted counts as purged if the undo asks for those: it has not run either."""
 
 
 class Marks:
@@ -161,6 +173,7 @@ class Wanted(NamedTuple):
     filter: Filter = Filter()
     function: str = ""
     again: bool = False
+    operator_deletes: bool = False
 
     def takes(self, content: Content) -> bool:
         return is_wanted(content, self.filter) and (not self.function or self.function == function_of(content))
@@ -176,8 +189,8 @@ class Courses:
     """The first reading. ``missing`` counts the deletions in the range for which it lacks the arrival or the caller.
 
     An earlier start may find them: at the arrival of ``missing_key``, or for a purge at ``missing_ms``. All that the
-    queue held when a message was first DISCARDED has arrived since ``held_ms``. ``begun_ms`` is the time of an upgrade
-    in the range, before which the log has no events.
+    queue held at the first wanted deletion has arrived since ``held_ms``. ``begun_ms`` is the time of an upgrade in the
+    range, before which the log has no events.
     """
 
     wanted: Wanted = field(default_factory=Wanted)
@@ -187,8 +200,9 @@ class Courses:
     held_ms: int | None = None
     begun_ms: int = 0
     found: int = 0
-    last_seq: int = 0
-    """No later entry has a wanted deletion."""
+    operator_deletes: Marks = field(default_factory=Marks)
+    """An operator has deleted these in the range, and the undo does not ask for them."""
+    has_operator_deletes: bool = False
     _marks: Marks = field(default_factory=Marks)
     _purges: list[tuple[int, MessageState]] = field(default_factory=list)
     _waiting: int = 0
@@ -202,27 +216,38 @@ class Courses:
     def read(self, logged: LoggedEntry) -> None:
         wanted, time_ms = self.wanted, logged.entry.unix_ms
         in_range = wanted.since_ms <= time_ms <= wanted.until_ms
-        if in_range:
-            self.last_seq = logged.entry.seq
         deletes = logged.deletes() if wanted.consumer else {}
         if wanted.consumer:
             self._note_holders(logged)
+        purged = _purged_by_operator(logged)
         for fate, key, _, detail in logged.events:
             if fate is Fate.ARRIVED:
                 self._marks[key], self._waiting = MessageState.WAITS, self._waiting + 1
             elif fate is Fate.DELETED:
                 is_meant = in_range and self._may_be_by_consumer(logged, key, detail, deletes.get(key))
-                if is_meant and detail == BY_OPERATOR and logged.happened:
-                    self.held_ms = logged.happened.oldest_ms if self.held_ms is None else self.held_ms
-                    self._end(key, MessageState.DISCARDED)
+                if detail == BY_OPERATOR:
+                    self._note_operator_delete(key, is_meant=is_meant, is_purge=key in purged)
                 else:
                     self._end(key, MessageState.DELETED if is_meant else MessageState.ENDED)
-            elif fate in (Fate.CANCELLED, Fate.REMOVED):
-                self._end(key, MessageState.CANCELLED if fate is Fate.CANCELLED else MessageState.REMOVED)
+            elif fate is Fate.CANCELLED:
+                self._end(key, MessageState.CANCELLED)
+            elif fate is Fate.REMOVED:
+                self._end(
+                    key, MessageState.DEAD_LETTERED if detail == Phase.DEAD_LETTERED.text else MessageState.REMOVED
+                )
             elif fate is Fate.PURGED and logged.happened:
                 self._purge(key, int(detail), logged.happened.oldest_ms, is_wanted=in_range and not wanted.consumer)
             elif fate is Fate.BEGUN and time_ms >= wanted.since_ms:
                 self.begun_ms = time_ms
+        if self.held_ms is None and (self.found or self.has_operator_deletes) and logged.happened:
+            self.held_ms = logged.happened.oldest_ms
+
+    def _note_operator_delete(self, key: int, *, is_meant: bool, is_purge: bool) -> None:
+        is_taken = is_meant and (is_purge or self.wanted.operator_deletes)
+        self.has_operator_deletes |= is_meant
+        self.operator_deletes[key] = is_meant and not is_taken
+        spared = MessageState.REMOVED if is_purge else MessageState.CANCELLED
+        self._end(key, MessageState.PURGED if is_taken else spared)
 
     def _end(self, key: int, course: MessageState) -> None:
         if (before := self._marks[key]) > MessageState.WAITS:  # A task that is cancelled while it runs leaves later.
@@ -234,7 +259,7 @@ class Courses:
 
     def _purge(self, below_key: int, count: int, oldest_ms: int, *, is_wanted: bool) -> None:
         if not self._purges or self._purges[-1][0] < below_key:
-            self._purges.append((below_key, MessageState.PURGED if is_wanted else MessageState.ENDED))
+            self._purges.append((below_key, MessageState.PURGED if is_wanted else MessageState.REMOVED))
         self.found += count * is_wanted
         if is_wanted and count > self._waiting:
             self.missing += count - self._waiting
@@ -262,6 +287,11 @@ class Courses:
         return is_named
 
 
+def _purged_by_operator(logged: LoggedEntry) -> set[int]:
+    repairs = (one.command for one in logged.entry.operations if isinstance(one.command, commands.Repair))
+    return {key for repair in repairs if repair.job.startswith(PURGE_JOB) for key, _ in repair.handles}
+
+
 def _mark_of(delivery: int) -> int:
     return delivery % 255 + 1
 
@@ -286,7 +316,7 @@ class Returned:
                     self.of(command.source)[message.number] = True
 
 
-def _parents_first(found: list[Arrival]) -> Iterable[Arrival]:
+def parents_first(found: list[Arrival]) -> Iterable[Arrival]:
     """In a standard queue, a task may name a later one of the batch that sent it. All others keep their order."""
     named = {
         (one.number >> PLACE_BITS, one.content.group_id, one.content.task.name): one
@@ -304,78 +334,3 @@ def _parents_first(found: list[Arrival]) -> Iterable[Arrival]:
     for one in found:
         add(one)
     return ordered.values()
-
-
-@dataclass
-class Undoing:
-    """The second reading. ``keeps_statuses`` means that other tasks may depend on any message, by its id."""
-
-    courses: Courses
-    returned: Marks
-    counts: Counts
-    keeps_statuses: bool
-    queue_delay_ms: int = 0
-    _references: set[int] = field(default_factory=set)
-    """The tasks that come back, or were purged."""
-    _unfinished: set[int] = field(default_factory=set)
-    """Other tasks that were not done. Only a DISCARDED one can still depend on them."""
-
-    @property
-    def may_have_dependents(self) -> bool:
-        return bool(self._references)
-
-    def read(self, logged: LoggedEntry, now_ms: int) -> Iterator[OutboxMessage]:
-        wanted = self.courses.wanted
-        for arrival in _parents_first(list(arrivals(logged))):
-            course, content = self.courses.of(arrival.key), arrival.content
-            is_chosen = course >= MessageState.DELETED and wanted.takes(content)
-            if not is_chosen:
-                self._check_dependent(arrival, course)
-            elif self.returned[arrival.key] or (type(arrival.command) is Undo and not wanted.again):
-                self.counts.returned += 1
-            else:
-                self.counts.messages += 1
-                yield self._again(arrival, course, logged.entry.unix_ms, now_ms)
-            if is_chosen or course == MessageState.PURGED:
-                self._note(arrival, self._references)
-            elif self.courses.held_ms is not None and course not in (MessageState.ENDED, MessageState.DELETED):
-                self._note(arrival, self._unfinished)
-
-    def _note(self, arrival: Arrival, known: set[int]) -> None:
-        content = arrival.content
-        if (self.keeps_statuses or content.task) and len(known) < REFERENCES_MAX:
-            names = message_id(*arrival.identity), (content.task or NO_OPTIONS).name
-            known.update(hash((content.group_id, name)) for name in names if name)
-
-    def _parents(self, content: Content, course: int) -> tuple[str, ...]:
-        """Return the dependencies for which the task has to wait. The others were done before it left."""
-        sets = [self._references] + [self._unfinished] * (course == MessageState.DISCARDED)
-        return tuple(
-            one
-            for one in (content.task or NO_OPTIONS).after
-            if any(hash((content.group_id, one)) in known or len(known) >= REFERENCES_MAX for known in sets)
-        )
-
-    def _check_dependent(self, arrival: Arrival, course: int) -> None:
-        has_run = course in (MessageState.ENDED, MessageState.REMOVED, MessageState.DELETED)
-        if has_run and type(arrival.command) is not Undo and self._parents(arrival.content, course):
-            self.counts.dependents += 1
-            if len(self.counts.dependent_ids) < DEPENDENTS_NAMED_MAX:
-                self.counts.dependent_ids.append(message_id(*arrival.identity))
-
-    def _again(self, arrival: Arrival, course: int, arrived_ms: int, now_ms: int) -> OutboxMessage:
-        """A task keeps its name, deadline and completion event. A dead letter keeps its source, and all its options."""
-        carried, content = arrival.carried, with_due_time(arrival, arrived_ms, now_ms, self.queue_delay_ms)
-        if carried is not None and carried.source and (carried.copy or not carried.redriven):
-            return OutboxMessage(arrival.key, arrival.identity, arrival.content, now_ms, "", carried.source)
-        if (asked := arrival.content.task) is not None:
-            kept = content.task or NO_OPTIONS
-            task = replace(
-                asked.lasting(),
-                delay_until_unix_ms=kept.delay_until_unix_ms,
-                expires_unix_ms=asked.expires_unix_ms,
-                unique_key=asked.unique_key if asked.unique_key.startswith(EXCLUSIVE_KEY_PREFIX) else kept.unique_key,
-                after=self._parents(arrival.content, course),
-            )
-            content = replace(content, task=task)
-        return OutboxMessage(arrival.key, arrival.identity, content, now_ms, "")

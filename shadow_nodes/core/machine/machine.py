@@ -27,6 +27,7 @@ from shadow_nodes.core.machine.commands import (
     relayed_rows,
     sending,
     settings_and_upgrade,
+    undoing,
 )
 from shadow_nodes.core.machine.commands.redrive import redrive
 from shadow_nodes.core.machine.commands.restore import restore
@@ -363,9 +364,9 @@ class Machine:
             case Undo() | EraseHistory() if state.sealed or state.version < log_versions.HISTORY:
                 return _SEALED if state.sealed else Refused(Refusal.NOT_UPGRADED)
             case Undo():
-                if size_limits.is_reached(state):
+                if command.messages and size_limits.is_reached(state):
                     return Refused(Refusal.FULL)
-                return sending.undo(state, command, session, counter, self.applied.seq + 1)
+                return undoing.undo(state, command, session, counter, self.applied.seq + 1)
             case EraseHistory():
                 ended_tasks.begin_erasure(state)
                 state.accepted.take(ERASED, self.applied.seq + 1, state.now_ms)

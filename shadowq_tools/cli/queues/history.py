@@ -8,16 +8,26 @@ from datetime import timedelta
 from typing import Any, Final, cast
 
 from shadowq.admin import routes
-from shadowq.admin.log import ACCEPT_GAPS, QueueHistory, ReplayLine, ReplayOptions, TraceLine, TraceQuery, UndoQuery
+from shadowq.admin.log import (
+    ACCEPT_GAPS,
+    NOTHING_PUT_BACK,
+    QueueHistory,
+    ReplayLine,
+    ReplayOptions,
+    TraceLine,
+    TraceQuery,
+    UndoQuery,
+)
 from shadowq.client.admin import ClusterError
 from shadowq.protocol.ids import is_message_id
 from shadowq.protocol.limits import HISTORY_SECONDS_DEFAULT
+from shadowq.protocol.moves import Move
 from shadowq.telemetry.logs import printable, time_text
 from shadowq.text.tables import counted
 from shadowq.text.terminal import notify, say
 from shadowq_tools.cli.arguments import REPEATED_PAIR, duration_s, positive_number, print_result, time_ms
 from shadowq_tools.cli.cluster_selection import add_cluster_command, admin_client, choose_cluster
-from shadowq_tools.cli.confirmation import add_yes, confirm
+from shadowq_tools.cli.confirmation import add_without, add_yes, confirm
 from shadowq_tools.cli.monitoring.operation_log import add_partial, add_range_command, range_of
 from shadowq_tools.cli.progress import ProgressBar
 
@@ -26,6 +36,10 @@ LEFT_OUT: Final = {
     "waiting": "that are still in the queue (--waiting takes them too)",
     "cancelled": "that were cancelled",
     "returned": "deletions of messages that were put back before (--again takes those that were deleted once more)",
+    "operator_deletes": "that an operator deleted (--operator-deletes takes them too)",
+    "expired": "that would not run, since their deadline has passed (--without deadline takes them too)",
+    "blocked": "that would not run, since a dependency has failed (--without dependencies takes them too)",
+    "followers": "that Celery sends again by itself, after the tasks that they follow",
     "missing": "that are no longer in the history",
     "left_out": "that were duplicates, or refused",
 }
@@ -62,6 +76,8 @@ def add_commands(commands: Any) -> None:
     add("--until", type=time_ms, metavar="TIME", help="and before this one (default: now)")
     add("--consumer", metavar="NAME", help="by this access key, address or worker")
     add("--again", action="store_true", help="also messages that an undo has put back, and that were deleted again")
+    add("--operator-deletes", action="store_true", help="also messages that an operator deleted, and so cancelled")
+    add_without(undo, Move.UNDO)
     add_partial(undo)
 
     replay = add_range_command(commands, "replay", run_replay)
@@ -164,19 +180,18 @@ def _story(line: TraceLine) -> str:
 
 def run_undo(options: argparse.Namespace) -> None:
     named = {name: getattr(options, name) for name in ("queue", "consumer", "function", "body", "group", "rate")}
-    query = _query(options, ("dry_run", "again", "partial"), since_ms=options.since, until_ms=options.until, **named)
+    named |= {"since_ms": options.since, "until_ms": options.until, "without": ",".join(options.without) or None}
+    query = _query(options, ("dry_run", "again", "operator_deletes", "partial"), **named)
     run = _Run()
     try:
         run.follow(admin_client(options).undo(cast("UndoQuery", query)))
     except (KeyboardInterrupt, ClusterError) as error:
-        times = f"--since {time_text(options.since / 1000)} --until {time_text(run.start.get('until_ms', 0) / 1000)}"
-        done = f"; at least {counted(run.put_back, 'message')} came back" * bool(run.put_back)
-        resume = (
-            f"{done}. To do the rest, run it again with {times}"
-            if run.starts and not str(error).endswith(ACCEPT_GAPS) and not options.dry_run
-            else ""
-        )
-        raise ClusterError(f"{str(error) or 'interrupted'}{resume}") from error
+        text = str(error) or "interrupted"
+        is_refused = text.startswith(NOTHING_PUT_BACK) or text.endswith(ACCEPT_GAPS)
+        if not options.dry_run and (run.put_back or run.starts > (1 if is_refused else 0)):
+            rest = "To do the rest, run it again with --since {} --until {}".format(*run.times)
+            text += f"; at least {counted(run.put_back, 'message')} came back. {rest}"
+        raise ClusterError(text) from error
     count, named_ids = run.last["messages"], run.last["dependent_ids"]
     verb = "would be" if options.dry_run else "was" if count == 1 else "were"
     text = f"{counted(count, 'message')} {verb} put back into {options.queue}"
@@ -185,10 +200,14 @@ def run_undo(options: argparse.Namespace) -> None:
         text = f"all chosen messages are back in {options.queue}; their number is unknown, since a manager was lost"
         shown |= {"messages": None, "returned": None}
         run.last["returned"] = 0
+    text += "\nThe range is from {} to {} (UTC)".format(*run.times)
+    if awaiting := run.last.get("awaiting_redrive"):
+        text += f"\nTasks that run only once a dependency is redriven: {awaiting}"
     if dependents := run.last["dependents"]:
         listed = ", ".join(named_ids) + ", ..." * (dependents > len(named_ids))
         text += f"\nTasks that depend on them have run, and do not run again ({dependents}): {listed}"
-    print_result(options, {"queue": options.queue, **shown}, text + _left_out(run.last))
+    refusals = "".join(f"\nThe undo would be refused: {printable(one)}" for one in run.last.get("refusals", ()))
+    print_result(options, {"queue": options.queue, **shown}, text + _left_out(run.last) + refusals)
 
 
 def run_replay(options: argparse.Namespace) -> None:
@@ -224,6 +243,10 @@ class _Run:
         self.start: ReplayLine = {"type": "replay"}
         self.last: ReplayLine = {"type": "progress"}
         self.starts = self.put_back = 0
+
+    @property
+    def times(self) -> tuple[str, str]:
+        return time_text(self.start["since_ms"] / 1000), time_text(self.start["until_ms"] / 1000)
 
     def follow(self, lines: Iterable[ReplayLine]) -> None:
         with ProgressBar() as bar:

@@ -18,6 +18,7 @@ from shadowq.admin import routes
 from shadowq.admin.log import LogOptions
 from shadowq.admin.messages import MessageRow, MessagesQuery, NewMessage
 from shadowq.client.admin import AdminClient, ClusterError
+from shadowq.protocol.history import PURGE_JOB
 from shadowq.protocol.tasks import FAILURE_ATTRIBUTE
 from shadowq.telemetry.logs import printable
 from shadowq.text.tables import counted
@@ -251,7 +252,7 @@ def run_act(options: argparse.Namespace) -> None:
 def run_purge(options: argparse.Namespace) -> None:
     """``shadowq queues purge``. Unlike PurgeQueue, it cannot delete a message that nobody has counted."""
     client = admin_client(options)
-    query: MessagesQuery = {"queue": options.queue, "act": "delete"}
+    query: MessagesQuery = {"queue": options.queue, "act": "delete", "job": PURGE_JOB + secrets.token_hex(8)}
     if not options.resume:
         contents = client.call(routes.QUEUE_CONTENTS({"queue": options.queue}))
         query["bound"] = contents["bound"]
@@ -265,7 +266,9 @@ def run_purge(options: argparse.Namespace) -> None:
 
 def _all_steps(client: AdminClient, asked: MessagesQuery, resume: str | None) -> Counter[str]:
     """``resume``: JOB:CURSOR, and then :BOUND and :MOST if the act has them."""
-    query = _resumed(asked, resume) if resume else asked | {"job": secrets.token_hex(8), "cursor": "0"}
+    query = (
+        _resumed(asked, resume) if resume else asked | {"job": asked.get("job", secrets.token_hex(8)), "cursor": "0"}
+    )
     counts, held, told = Counter[str](), 0, {""}
     with ProgressBar() as bar:
         while True:

@@ -20,7 +20,7 @@ const ACTS = {
     done: "released",
     about: "Each becomes visible now. If a consumer still has it, a second one may get it."
   },
-  delete: { done: "deleted", about: "This cannot be undone." },
+  delete: { done: "deleted", about: "Only an undo from the queue's history can bring them back." },
 };
 const LEFT_OUT = {
   in_flight: "in flight, and left alone",
@@ -40,7 +40,8 @@ export const RateField = ({ rate, setRate }) => html`
 export const newJob = (queue, act) => ({ queue, act, job: randomHex(16), bodies: 1 });
 
 export function purge(queue, changed) {
-  openDialog(html`<${DryRun} title="Purge ${queue}" job=${newJob(queue, "delete")} rate="" changed=${changed} />`);
+  const job = { ...newJob(queue, "delete"), job: `purge-${randomHex(16)}` };
+  openDialog(html`<${DryRun} title="Purge ${queue}" job=${job} rate="" changed=${changed} />`);
 }
 
 export function ActButtons({ queue, filter, rate = "", changed, off }) {

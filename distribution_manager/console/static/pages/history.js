@@ -13,7 +13,20 @@ import { filledIn, namedValue } from "./messages.js";
 
 const HISTORY_PAUSE_MS = 10_000;
 const HOUR_MS = 3_600_000;
-const LEFT_OUT = { returned: "Put back before", missing: "No longer in the history" };
+const LEFT_OUT = {
+  returned: "Put back before",
+  missing: "No longer in the history",
+  operator_deletes: "Deleted by an operator",
+  expired: "Past their deadline",
+  blocked: "A dependency has failed",
+  followers: "Celery sends them again",
+  awaiting_redrive: "Put back, but waiting for a dead letter",
+};
+// The API's `without` takes these names, with commas between them.
+const PROMISES = {
+  order: "FIFO order", dependencies: "Dependencies", deadline: "Deadlines", "unique-key": "Unique keys",
+};
+const WITHOUT = [["", "Nothing"], ...Object.entries(PROMISES), [Object.keys(PROMISES).join(), "All of these"]];
 
 function given(form) {
   const { attribute, ...rest } = Object.fromEntries(filledIn(form));
@@ -139,13 +152,16 @@ function Undo({ queue, changed }) {
             <${Field} label="Messages per second" name="rate" type="number" min="1" placeholder="No limit" />
             <${Field} label="If history is missing" name="partial" options=${[["", "Stop"], [1, "Do the rest"]]} />
             <${Field} label="Deleted again after an undo" name="again" options=${[["", "Leave out"], [1, "Put back"]]} />
+            <${Field} label="Deleted by an operator" name="operator_deletes"
+              options=${[["", "Leave out"], [1, "Put back"]]} />
+            <${Field} label="Give up where needed" name="without" options=${WITHOUT} />
           </div>
         </fieldset>
         <${Outcome} run=${run} isReal=${isReal} earlier=${earlier} />
         <div class="row end">
           <${Button} onClick=${closeDialog}>${isReal && run.busy ? "Stop" : "Close"}<//>
           ${!isReal && html`<button class=${found ? "" : "primary"} aria-disabled=${run.busy}>Count</button>`}
-          ${found?.messages > 0 && html`
+          ${found?.messages > 0 && !found.refusals?.length && html`
             <${Button} class="primary" onClick=${putBack}>Put back ${counted(found.messages, "message")}<//>`}
           ${isReal && run.error && html`<${Button} class="primary" onClick=${() => setQuery({ ...query })}>Resume<//>`}
         </div>
@@ -158,13 +174,16 @@ function Outcome({ run, isReal, earlier }) {
   const end = run.end && isReal
     ? { ...run.end, messages: run.end.messages + run.end.returned - earlier, returned: earlier }
     : run.end;
-  const [progress] = run.all("progress");
+  const [[progress], [range]] = [run.all("progress"), run.all("replay")];
+  const inWords = (text) => capital(text).replace(/add --without (.*)/, (_, name) => `give up “${PROMISES[name]}”`);
   const underWay = isReal ? `Putting back… ${number(progress?.messages ?? 0)} so far` : "Counting…";
   const done = end && `${isReal ? "Put back" : "To put back"}: ${counted(end.messages, "message")}.`;
   const counts = Object.entries(LEFT_OUT).map(([name, text]) => [text, end?.[name] > 0 && number(end[name])]);
   return html`
     <p role="status"><strong>${run.busy ? underWay : done}</strong></p>
+    ${end && html`<p class="muted">The range is from ${time(range.since_ms)} to ${time(range.until_ms)}.</p>`}
     <${Problem} error=${run.error} />
+    ${end?.refusals?.map((text) => html`<p class="note warn">${inWords(text)}.</p>`)}
     <${Notices} of=${run} />
     ${counts.some(([, count]) => count) && html`<${Facts} of=${Object.fromEntries(counts)} />`}
     ${end?.horizon_ms > 0 && html`

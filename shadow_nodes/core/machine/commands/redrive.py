@@ -6,7 +6,7 @@ A redrive deletes the expired messages that it meets. Both count against the ent
 from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.machine.backlog.message import Message
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.tasks import completion, enqueue, retention
+from shadow_nodes.core.machine.tasks import completion, enqueue, priority_order, retention
 from shadow_nodes.core.machine.tasks.task_index import Task
 from shadowq.protocol.commands import DENIED, Redrive, Redriven
 from shadowq.protocol.tasks import Phase
@@ -141,4 +141,4 @@ def _would_overtake(state: State, task: Task, command: Redrive) -> bool:
         return False
     if command.target:
         return state.index.groups[task.group_id].head != task.key
-    return state.index.dead_letters.after((task.group_id, 0)) != (task.group_id, task.key)
+    return state.index.dead_letters.after((task.group_id, 0)) != (task.group_id, priority_order.place_of(state, task))

@@ -12,16 +12,14 @@ from shadowq.protocol.commands import (
     Content,
     Publish,
     Published,
-    Reached,
     Recur,
     Refusal,
-    Refused,
     Send,
     Sent,
     Submit,
     Undo,
 )
-from shadowq.protocol.history import UNDONE, Fate
+from shadowq.protocol.history import Fate
 from shadowq.protocol.limits import VISIBILITY_TIMEOUT_MAX_MS
 
 SWEPT_PER_SEND_MAX = 20
@@ -233,15 +231,6 @@ def accept(state: State, command: Accept, session: int, counter: int) -> int:
     if type(command) is not Undo and last > state.accepted.last.get(command.source, 0):
         state.accepted.take(command.source, last, now_ms)
     return skipped
-
-
-def undo(state: State, command: Undo, session: int, counter: int, seq: int) -> Refused | Reached:
-    """The caller has checked that the queue has room. ``seq`` is that of the present entry."""
-    if state.accepted.last_of(UNDONE) > command.seen_seq:
-        return Refused(Refusal.OUTDATED)
-    state.accepted.take(UNDONE, seq, state.now_ms)
-    accept(state, command, session, counter)
-    return Reached(seq, len(command.messages))
 
 
 def _ahead_ms(state: State, command: Accept) -> int:

@@ -1,7 +1,8 @@
 """Goes through a queue's messages by key, a page at a time, and changes nothing.
 
 Model: window, tasks, tail and the tree of its latecomers (disk_tail.py) are merged by key. So the cursor's key tells
-which messages were met, wherever they move. Its positions only say where to go on in the tail.
+which messages were met, wherever they move. Its positions only say where to go on in the tail. A FIFO task that
+an undo has put back counts at its old place, so that what moves a group page by page keeps its order.
 Invariant: the pages have each message once that was in the queue all the time. The exceptions are latecomers from
 before version 6, which the tree lacks: one may be missed or met twice if it moves meanwhile.
 """
@@ -16,6 +17,7 @@ from shadow_nodes.core.machine.checkpoints.rows import message_from
 from shadow_nodes.core.machine.commands.receiving import received
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import failures
+from shadow_nodes.core.machine.tasks.priority_order import place_of
 from shadow_nodes.core.machine.tasks.task_index import Task
 from shadowq.protocol.attribute_filters import has_attributes
 from shadowq.protocol.browsing import Browse, Browsed, Cursor, Filter, Found
@@ -30,28 +32,32 @@ READ_PER_PAGE_BYTES_MAX = ENTRY_BYTES_MAX
 FOLDING_COST = 8
 """A loose comparison takes so many times as long for each byte."""
 
+_Met = tuple[int, Message, tuple[int, int] | None]
+"""(key or place, message, and for one of the tail (which list, position))"""
+
 
 def browse(state: State, asked: Browse, now_ms: int) -> Browsed:
     wanted, key, end_key = asked.filter, asked.cursor.key, asked.cursor.end_key or state.table.next_key
     positions = [asked.cursor.passed, asked.cursor.rest]
     ahead = min(asked.messages_max + 1, EXAMINED_PER_PAGE_MAX) if wanted == Filter() else EXAMINED_PER_PAGE_MAX
     coming = list(islice(_after(state, asked.cursor, end_key, ahead), ahead))
-    new = {one.key: one for one, place in coming if place is None or not _is_met_before(state, one, key)}
-    fitting = {one.key: one for one in new.values() if one.key < end_key and _fits(state, one, wanted, now_ms)}
+    new = {at: one for at, one, place in coming if place is None or not _is_met_before(state, one, key)}
+    there = {at: one for at, one in new.items() if not isinstance(one, Task) or at == place_of(state, one)}
+    fitting = {at: one for at, one in there.items() if one.key < end_key and _fits(state, one, wanted, now_ms)}
     reads = asked.contents or wanted.body or wanted.attributes
     contents = state.table.contents(list(fitting.values()))
     found: list[Found] = []
     examined = passed = read_bytes = 0
-    for message, place in coming:
+    for at, message, place in coming:
         if len(found) >= asked.messages_max or read_bytes >= READ_PER_PAGE_BYTES_MAX:
             break
         passed += 1
         if place is not None:
             positions[place[0]] = place[1] + 1
-        if new.get(message.key) is not message:
+        if new.get(at) is not message:
             continue
-        examined, key = examined + 1, max(key, message.key)
-        if message.key in fitting:
+        examined, key = examined + (at in there), max(key, at)
+        if at in fitting:
             blank = Content("", group_id=message.group_id)
             content = next(contents) if reads else blank
             read_bytes += content_bytes(content) * (FOLDING_COST if wanted.loosely and wanted.body else 1)
@@ -61,27 +67,29 @@ def browse(state: State, asked: Browse, now_ms: int) -> Browsed:
                 failed = failures.of(state, message) if asked.contents and isinstance(message, Task) else ()
                 read_bytes += len(shown.progress) + failures_bytes(failed)
                 until_unix_ms, consumer = until_ms and until_ms + state.unix_offset_ms, _consumer(message, now_ms)
-                found.append(Found(shown, phase, until_unix_ms, failures=failed, consumer=consumer))
+                found.append(Found(shown, phase, until_unix_ms, failures=failed, consumer=consumer, place=at))
     if state.has_index:
         state.index.pages.release()
     ended = passed == len(coming) < ahead
     return Browsed(found, examined, None if ended else Cursor(key, end_key, positions[0], positions[1]))
 
 
-def _after(state: State, cursor: Cursor, end_key: int, count: int) -> Iterator[tuple[Message, tuple[int, int] | None]]:
-    """The next ``count`` messages at least, and for those of the tail (which list, position)."""
+def _after(state: State, cursor: Cursor, end_key: int, count: int) -> Iterator[_Met]:
+    """The next ``count`` messages at least."""
     messages = state.table.messages
     # A FIFO queue's window is too large to search for every page. So the next keys are tried, while that is cheaper.
     near = range(cursor.key + 1, min(cursor.key + 1 + len(messages), end_key))
     window = list(islice(filter(messages.__contains__, near), count))
     if len(window) < count and near.stop < end_key:
         window = nsmallest(count, [key for key in messages if cursor.key < key < end_key])
+    tasks, returned = (state.index.tasks, state.index.returned) if state.task_mode else (None, None)
     return merge(
-        ((messages[key], None) for key in window),
-        ((task, None) for _, task in _between(state.index.tasks if state.task_mode else None, cursor.key, end_key)),
-        ((message_from(*item), None) for item in _between(state.tail.latecomers, cursor.key, end_key)),
-        state.tail.placed_from((cursor.passed, cursor.rest)),
-        key=lambda item: item[0].key,
+        ((key, messages[key], None) for key in window),
+        ((key, task, None) for key, task in _between(tasks, cursor.key, end_key)),
+        ((place, state.index.tasks[key], None) for place, key in _between(returned, cursor.key, end_key)),
+        ((item[0], message_from(*item), None) for item in _between(state.tail.latecomers, cursor.key, end_key)),
+        ((one.key, one, place) for one, place in state.tail.placed_from((cursor.passed, cursor.rest))),
+        key=lambda item: item[0],
     )
 
 

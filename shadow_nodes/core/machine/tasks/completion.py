@@ -25,7 +25,7 @@ def end(state: State, task: Task, phase: Phase, reason: str = "", result: str = 
     priority_order.remove(state, task)
     index.ages.pop((task.since_ms, key))
     if task.source:
-        index.dead_letters.pop((task.group_id, key))
+        index.dead_letters.pop((task.group_id, priority_order.place_of(state, task)))
     for other in task.waits_for:
         index.dependents.pop((other, key))
     if phase is Phase.DONE or (phase is Phase.CANCELLED and reason == BY_OPERATOR):

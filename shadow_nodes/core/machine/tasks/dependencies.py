@@ -77,6 +77,19 @@ def _wait_for(state: State, task: Task, key: int) -> None:
     state.index.dependents.put((key, task.key), True)
 
 
+def wait_again(state: State, task_id: str, parent_id: str) -> None:
+    """An undo will bring a dependency back, so the task waits for that one's next end. A consumer keeps what it has."""
+    index = state.index
+    task = index.tasks.get(index.keys.get(task_id) or 0)
+    if task is None or task.phase is Phase.IN_FLIGHT:
+        return
+    if (key := placeholder(task.group_id, parent_id)) not in task.waits_for:
+        _wait_for(state, task, key)
+    parents = index.parents.get(task.key) or Parents(())
+    index.parents.put(task.key, Parents(tuple(dict.fromkeys((*parents.ids, parent_id))), parents.failure))
+    priority_order.move(state, task, Phase.BLOCKED)
+
+
 def _is_guessed(state: State, reference: str, task: Task, other: Task | Status, options: TaskOptions) -> bool:
     """No client was told the ids of a batch before sending it. With these, it could make a cycle unnoticed.
 

@@ -116,6 +116,8 @@ def may_fly_again(state: State, message: Message) -> bool:
     """Return whether the in-flight limits let a consumer keep a message whose visibility timeout has ended."""
     if not state.task_mode or (isinstance(message, Task) and message.phase is Phase.IN_FLIGHT):
         return True
+    if isinstance(message, Task) and message.phase is Phase.BLOCKED:  # An undo has brought its dependency back.
+        return False
     if state.settings.rules.group_limits.in_flight and (state.order.in_flight or not isinstance(message, Task)):
         return False  # its group could not count right
     rules = state.settings.rules

@@ -43,6 +43,12 @@ def keep(state: State, status: Status) -> None:
     _put(state, state.now_ms, status)
 
 
+def forget_outcome(state: State, message_id: str) -> None:
+    """The task is back, and keeps its names. Nothing may take it for done any more."""
+    if (former := state.index.ended.get(message_id)) is not None:
+        _forget(state, *former, with_name=False)
+
+
 def review(state: State, timer: tuple[int, str]) -> None:
     """The timer is due. In one step, it forgets one reader or the status, or it postpones the timer."""
     index, message_id, status_ms = state.index, timer[1], state.settings.rules.status_ms

@@ -40,9 +40,12 @@ def repair(state: State, command: Repair) -> Items | Refused:
         return Items([_repair_one(state, command, key, number, contents.get(key)) for key, number in command.handles])
     source = f"repair/{command.job}"
     done = state.accepted.last.get(source, -1)
-    if command.job and command.handles:
-        state.accepted.take(source, max(done, *(key for key, _ in command.handles)), state.now_ms)
-    return Items([None if key <= done else _repair_one(state, command, key, number) for key, number in command.handles])
+    tasks = [(state.index.tasks.get(key), key) for key, _ in command.handles]
+    places = [key if task is None else priority_order.place_of(state, task) for task, key in tasks]
+    if command.job and places:
+        state.accepted.take(source, max(done, *places), state.now_ms)
+    placed = zip(places, command.handles, strict=True)
+    return Items([None if place <= done else _repair_one(state, command, *handle) for place, handle in placed])
 
 
 def _small_contents(state: State, command: Repair) -> dict[int, Content]:

@@ -3,7 +3,7 @@
 Model: each group has a *ranking*, sorted by rank. In a standard queue it has the group's READY tasks. In a FIFO queue
 it has all of them, so that a task which is not ready holds up those behind it. A group is *open* if the first task of
 its ranking is ready and the group's limits have room. A task is also in ``flights`` or ``delays`` while its phase says
-so.
+so. A task's *place* is its key, except that an undo gives a FIFO task the place that it had at first.
 Invariant: only this file changes a task's phase or a group. Each change ends with ``arrange``.
 """
 
@@ -13,6 +13,7 @@ from shadow_nodes.core.machine.backlog.message import Delivery
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks.fairness_and_rate_limits import NOISY_PARTS, ConsumerLoad
 from shadow_nodes.core.machine.tasks.task_index import Group, Task
+from shadowq.protocol.history import UNDO_HOLD_MS, UNDONE
 from shadowq.protocol.tasks import PRIORITY_NORMAL, Phase
 
 BEFORE_ALL_RANKS = -(1 << 62)
@@ -29,9 +30,28 @@ def add(state: State, task: Task) -> None:
     index = state.index
     group = group_of(state, task.group_id)
     if state.settings.fifo:
-        index.rankings.put((group.id, task.rank, task.key), True)
+        index.rankings.put((group.id, 0, task.key), True)
     _enter(state, task, group)
     arrange(state, group)
+
+
+def place_of(state: State, task: Task) -> int:
+    return task.rank if task.rank and state.settings.fifo else task.key
+
+
+def put_back(state: State, task: Task, place: int) -> None:
+    """Give a FIFO task that has just arrived an earlier place, if that is free."""
+    index = state.index
+    if not 0 < place < task.key or index.returned.get(place) or index.tasks.get(place):
+        return
+    index.rankings.pop((task.group_id, 0, task.key))
+    index.rankings.put((task.group_id, 0, place), True)
+    if index.dead_letters.pop((task.group_id, task.key)):
+        index.dead_letters.put((task.group_id, place), True)
+    task.rank = place
+    index.tasks.put(task.key, task)
+    index.returned.put(place, task.key)
+    arrange(state, index.groups[task.group_id])
 
 
 def move(state: State, task: Task, phase: Phase, delivery: Delivery | None = None) -> None:
@@ -60,7 +80,8 @@ def remove(state: State, task: Task) -> None:
     if task.phase is Phase.BLOCKED:
         state.index.parents.pop(task.key)
     if state.settings.fifo:
-        state.index.rankings.pop((group.id, task.rank, task.key))
+        state.index.rankings.pop((group.id, 0, place_of(state, task)))
+        state.index.returned.pop(task.rank)
     arrange(state, group)
 
 
@@ -133,9 +154,9 @@ def arrange(state: State, group: Group) -> None:
     """Opens or closes the group, sets its timer, and saves it. A group that has nothing left is forgotten."""
     index = state.index
     first = index.rankings.after((group.id, BEFORE_ALL_RANKS, 0))
-    _, rank, group.head = first if first is not None and first[0] == group.id else ("", 0, 0)
-    offer = room_of(state, group)
-    if offer and state.settings.fifo and _is_held_up(state, group):
+    _, rank, head = first if first is not None and first[0] == group.id else ("", 0, 0)
+    group.head, offer = index.returned.get(head) or head, room_of(state, group)
+    if offer and (_is_closed(state, group.id, head) or (state.settings.fifo and _is_held_up(state, group))):
         offer = 0
     index.offer += offer - group.offer
     group.offer = offer
@@ -159,7 +180,34 @@ def arrange(state: State, group: Group) -> None:
 
 
 def _is_held_up(state: State, group: Group) -> bool:
-    return group.id in state.outbox.blocked or state.index.tasks[group.head].phase is not Phase.READY
+    """A task that was put back does not run beside a later one, which a consumer had by then."""
+    head = state.index.tasks[group.head]
+    is_overtaken = bool(head.rank and not head.delivery.number and group.load.in_flight)
+    return group.id in state.outbox.blocked or head.phase is not Phase.READY or is_overtaken
+
+
+def _is_closed(state: State, group_id: str, place: int) -> bool:
+    return place > (state.index.awaited.get(group_id) or place)
+
+
+def close_behind(state: State, group_id: str, place: int) -> None:
+    """The group delivers nothing behind this place, to which an undo will add. 0 opens it."""
+    if place:
+        state.index.awaited.put(group_id, place)
+    else:
+        state.index.awaited.pop(group_id)
+    arrange(state, group_of(state, group_id))
+
+
+def reopening_ms(state: State) -> int:
+    """Return when the closed groups open unless their undo goes on, or 0 if there are none."""
+    return state.accepted.used_ms.get(UNDONE, 0) + UNDO_HOLD_MS if state.index.awaited.count else 0
+
+
+def reopen_if_due(state: State, budget: int) -> None:
+    if 0 < reopening_ms(state) <= state.now_ms:
+        for group_id, _ in list(islice(state.index.awaited.items(), budget)):
+            close_behind(state, group_id, 0)
 
 
 def end_turn(state: State, group_id: str) -> None:
@@ -186,6 +234,9 @@ def next_group(state: State) -> Group | None:
 
 
 def behind(state: State, task: Task) -> Task | None:
-    """The next task of its ranking."""
-    found = state.index.rankings.after((task.group_id, task.rank, task.key))
-    return state.index.tasks[found[2]] if found is not None and found[0] == task.group_id else None
+    """The next task of its FIFO group, unless the group is closed there."""
+    index = state.index
+    group_id, _, place = index.rankings.after((task.group_id, 0, place_of(state, task))) or (None, 0, 0)
+    if group_id != task.group_id or _is_closed(state, task.group_id, place):
+        return None
+    return index.tasks[index.returned.get(place) or place]

@@ -37,6 +37,7 @@ class Task(Message):
     ``since_ms``: when its retention period began. ``due_ms``: when its delay or backoff ends. ``expires_ms``: its
     deadline. ``id``: "" if nobody can ask for it. ``unique_key``: one that ends with it.
     ``waits_for``: keys of tasks, or a ``placeholder`` for each.
+    ``rank``: in a FIFO queue it is 0, or the place to which an undo has put the task back.
     """
 
     phase: Phase = Phase.BLOCKED
@@ -129,7 +130,7 @@ class TaskIndex:
         self.tasks = self._tree(Page[int, Task], Kind.TASK_PAGE)
         self.groups = self._tree(Page[str, Group])
         self.rankings = self._tree(Page[tuple[str, int, int], bool])
-        """(group id, rank, key)"""
+        """(group id, rank, key). In a FIFO queue: (group id, 0, place)."""
         self.open_groups = self._tree(Page[Place, str])
         self.group_timers = self._tree(Page[tuple[int, str], bool])
         self.flights = self._tree(Page[Timer, bool])
@@ -137,7 +138,7 @@ class TaskIndex:
         self.deadlines = self._tree(Page[Timer, bool])
         self.ages = self._tree(Page[Timer, bool])
         self.dead_letters = self._tree(Page[tuple[str, int], bool])
-        """(group id, key) of the tasks that were dead-lettered from another queue."""
+        """(group id, place) of the tasks that were dead-lettered from another queue."""
         self.keys = self._tree(Page[str, int])
         """By message id."""
         self.names = self._tree(Page[InGroup, str])
@@ -169,6 +170,10 @@ class TaskIndex:
         """While statuses are being erased: the erasure's time, and the id of the last one that it has come to."""
         self.erased = self._tree(Page[str, bool])
         """The ids of erased statuses that stay for their ``readers``."""
+        self.returned = self._tree(Page[int, int])
+        """The key of each FIFO task that an undo has put back, by its place."""
+        self.awaited = self._tree(Page[str, int])
+        """The groups that an undo has closed, and behind which place."""
 
         for tree, (root, count) in zip(self.trees, stored.trees, strict=False):
             tree.root, tree.count = root, count

@@ -62,6 +62,7 @@ def before_entry(state: State, entry: Entry) -> None:
         priority_order.move(state, index.tasks[key], Phase.READY)
     for _, group_id in _due(index.group_timers, now_ms, budget):
         priority_order.arrange(state, index.groups[group_id])
+    priority_order.reopen_if_due(state, budget)
     for timer in _due(index.unique_timers, now_ms, budget):
         scoped = index.unique_timers[timer]
         if (holder := index.unique.get(scoped)) and holder[0] == timer[1]:  # A backdated key's timer may outlast it.
@@ -130,6 +131,7 @@ def with_tasks(state: State, plain: Summary, now_ms: int) -> Summary:
     index, rules = state.index, state.settings.rules
     returned, woken = _count_due(index.flights, now_ms), _count_due(index.delays, now_ms)
     timer_ms = _earliest(_first_ms(index.flights), _first_ms(index.delays), _first_ms(index.group_timers))
+    timer_ms = _earliest(timer_ms, priority_order.reopening_ms(state))
     unfinished = enqueue.adopts_all(state) or _may_release(state) or index.reviewed is not None
     unfinished |= index.retimed is not None or index.erasure.count > 0
     ready = min(plain.ready + index.offer, state.room_for_tasks(now_ms))

@@ -73,7 +73,8 @@ def _fail(state: State, message: Message, number: int, report: WorkReport) -> Re
 
 def _is_given_back(state: State, task: Task, report: WorkReport) -> bool:
     is_late_heartbeat = report.course is Course.KEEP and task.reported == task.delivery.number
-    return task.phase is Phase.DELAYED or (is_late_heartbeat and state.version >= log_versions.CALLS_RUN_ONCE)
+    is_held = task.phase in (Phase.DELAYED, Phase.BLOCKED)
+    return is_held or (is_late_heartbeat and state.version >= log_versions.CALLS_RUN_ONCE)
 
 
 def _account_for(state: State, task: Task, report: WorkReport) -> None:

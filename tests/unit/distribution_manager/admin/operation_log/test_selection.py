@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from types import SimpleNamespace
 
 import pytest
 
@@ -14,9 +13,8 @@ from distribution_manager.admin.operation_log.selection import (
     MessageState,
     Returned,
     Wanted,
-    with_due_time,
+    again,
 )
-from distribution_manager.frontends.sqs.task_forms import is_redriven
 from shadowq.protocol.browsing import Filter
 from shadowq.protocol.commands import (
     Caller,
@@ -33,11 +31,10 @@ from shadowq.protocol.commands import (
     Send,
     Session,
     Undo,
-    encode,
 )
 from shadowq.protocol.history import OF_ENTRY, Fate, Happened
 from shadowq.protocol.log_pages import Given
-from shadowq.protocol.tasks import TaskOptions
+from shadowq.protocol.moves import Move
 
 CALLERS = {1: Caller(1, "BAD", "here"), 2: Caller(2, "GOOD", "here")}
 BAD, GOOD, FORGOTTEN = 1, 2, 3
@@ -96,14 +93,6 @@ def test_a_text_is_found_behind_the_escapes_of_json(written):
         assert not Wanted(filter=Filter(body="Möller & a/b")).takes(Content(body))
 
 
-def test_a_replayed_task_does_not_look_redriven():
-    content = Content("a", encode([("shadowq.unique-key", "String", "id")]), task=TaskOptions(1, unique_key="id"))
-    arrival = Arrival(7, 5, (1, 5, 0), content, None, Send([content]))
-    first, second = (with_due_time(arrival, 0, now_ms, 0) for now_ms in (1, 2))
-    assert not is_redriven(SimpleNamespace(content=first))
-    assert len({content.task.unique_key, first.task.unique_key, second.task.unique_key}) == 3
-
-
 def test_a_refused_undo_has_brought_nothing_back():
     undo, returned = Undo("00/0", [OutboxMessage(5, (1, 5, 0), Content("a"), 0, "")]), Returned()
     returned.read("00/0", entry((0, undo), outcomes={0: Refused(Refusal.OUTDATED)}))
@@ -120,6 +109,6 @@ def test_a_consumer_is_named_by_whole_parts(name):
 def test_a_message_that_was_put_back_is_not_delayed_anew(own_ms, queue_ms):
     message = OutboxMessage(5, (1, 5, 0), content := Content("a", delay_ms=own_ms), 0, "")
     sent = Arrival(7, 5, (1, 5, 0), content, None, Send([content]))
-    assert with_due_time(sent, 1_000, 2_000, queue_ms).task.delay_until_unix_ms == 901_000
+    assert again(Move.UNDO, sent, 1_000, 2_000, queue_delay_ms=queue_ms).task.delay_until_unix_ms == 901_000
     undone = sent._replace(command=Undo("00/0", [message]), carried=message)
-    assert with_due_time(undone, 1_000, 2_000, queue_ms).task is None
+    assert again(Move.UNDO, undone, 1_000, 2_000, queue_delay_ms=queue_ms).task is None
