@@ -1,0 +1,352 @@
+"""What ShadowQ promises about a message that moves. This knows nothing of how the product does it.
+
+Model: a *send* has promises. Each *copy* of it has one *stay* after another in queues. A step tells the model which
+stays it ends and begins, and ``observe`` then compares the model with the queues' listings.
+Invariant: no timeout, due time or deadline is near the present time (see UNIT_S), so no rule needs a tolerance.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections import Counter
+from dataclasses import dataclass, field
+
+UNIT_S = 400
+"""Waits are multiples of this, and all durations are odd multiples of its half. Calls take far less in total."""
+DEFAULT_PRIORITY = 3
+
+
+class BrokenPromiseError(Exception):
+    """``kind`` names the promise, and the move after which it broke."""
+
+    def __init__(self, promise, way, text):
+        super().__init__(f"{promise} ({way}): {text}")
+        self.kind = f"{promise} ({way})"
+
+
+def require(is_kept, promise, way, text):
+    if not is_kept:
+        raise BrokenPromiseError(promise, way, text)
+
+
+@dataclass(eq=False)
+class Queue:
+    """``dead`` is its dead-letter queue, and ``follows`` the queue for which ShadowQ has created this one.
+
+    Empty ``regions`` allow all. Nothing that ended before ``forgotten_s`` may be read any more.
+    """
+
+    name: str
+    fifo: bool = False
+    dead: Queue | None = None
+    follows: Queue | None = None
+    receives_max: int = 0
+    keeps_statuses: bool = False
+    delay_s: int = 0
+    regions: frozenset = frozenset()
+    denies: bool = False
+    history_s: float = math.inf
+    paused: bool = False
+    forgotten_s: float = 0
+    erased_s: float = 0
+    purged_s: float = 0
+    has_gaps: bool = False
+
+    def confines(self, other):
+        """Whether all that the other queue stores is within this one's regions."""
+        return not self.regions or bool(other.regions and other.regions <= self.regions)
+
+
+@dataclass(eq=False)
+class Send:
+    body: str
+    group: str = ""
+    priority: int = DEFAULT_PRIORITY
+    due_s: float = 0
+    deadline_s: float = math.inf
+    key: str = ""
+    name: str = ""
+    parents: tuple[Send, ...] = ()
+    replies: bool = False
+
+
+@dataclass(eq=False)
+class Copy:
+    """A replay or a copy makes another one. ``waived`` has the promises that an operator has given up for it."""
+
+    send: Send
+    waived: set[str] = field(default_factory=set)
+
+
+@dataclass(eq=False)
+class Stay:
+    """``way`` is how it came, and ``end`` how it left. A dead letter has a ``source``, and its options have no effect.
+
+    ``rank`` is its place in its group. ``unmet`` has the dependencies for which it waits. ``row`` is its line in the
+    last listing. It ``is_optional`` if the promises allow both that it arrives and that it does not.
+    """
+
+    copy: Copy
+    queue: Queue
+    way: str
+    arrived_s: float
+    rank: int
+    previous: Stay | None = None
+    source: Queue | None = None
+    unmet: set[Send] = field(default_factory=set)
+    aliases: set[str] = field(default_factory=set)
+    waives: set[str] = field(default_factory=set)
+    is_optional: bool = False
+    is_doubtful: bool = False
+    has_key: bool = False
+    is_released: bool = False
+    is_undone: bool = False
+    row: dict | None = None
+    receives: int = 0
+    held_until_s: float = 0
+    handle: str = ""
+    end: str = ""
+    ended_s: float = math.inf
+    result: str = ""
+
+    @property
+    def send(self):
+        return self.copy.send
+
+    def owes(self, promise):
+        return self.source is None and promise not in self.copy.waived
+
+    def __str__(self):
+        return f"{self.send.body} in {self.queue.name}"
+
+
+class Model:
+    """``now`` returns the Unix time. ``reached`` counts what has happened, by kind."""
+
+    def __init__(self, now):
+        self.now = now
+        self.queues: dict[str, Queue] = {}
+        self.stays: list[Stay] = []
+        self.reached = Counter()
+        self._ranks = itertools.count()
+
+    # --- questions
+
+    def live(self, queue):
+        return sorted((one for one in self.stays if one.queue is queue and not one.end), key=lambda one: one.rank)
+
+    def tasks(self, queue):
+        """The messages whose options count in this queue."""
+        return [one for one in self.live(queue) if one.source is None]
+
+    def is_held(self, stay):
+        return not stay.end and stay.held_until_s > self.now()
+
+    def is_late(self, stay):
+        return stay.source is None and stay.send.deadline_s < self.now()
+
+    def is_early(self, stay):
+        return stay.source is None and not stay.is_released and stay.send.due_s > self.now()
+
+    def is_exhausted(self, stay):
+        return stay.queue.dead is not None and stay.receives >= stay.queue.receives_max
+
+    def ahead_of(self, stay):
+        same_group = (one for one in self.live(stay.queue) if one.send.group == stay.send.group)
+        return [one for one in same_group if one.rank < stay.rank] if stay.queue.fifo else []
+
+    def rivals(self, send, queue):
+        """The messages that hold this send's unique key. A task that can no longer run holds none."""
+        same = (one for one in self.tasks(queue) if (one.send.group, one.send.key) == (send.group, send.key))
+        return [one for one in same if send.key and (self.is_held(one) or not self.is_late(one))]
+
+    def has_succeeded(self, send):
+        return any(one.send is send and one.end == "done" and not one.is_undone for one in self.stays)
+
+    def _knows_success(self, stay, parent, until_s=math.inf):
+        """Whether the parent has succeeded in a queue of this message, before the message left that queue."""
+        runs = (one for one in self.stays if one.send is parent and one.queue is stay.queue)
+        if any(one.end == "done" and not one.is_undone and one.ended_s <= until_s for one in runs):
+            return True
+        former = stay.previous
+        return former is not None and self._knows_success(former, parent, min(former.ended_s, stay.arrived_s))
+
+    def is_ready(self, stay):
+        """Whether a receive has to deliver it."""
+        queue, now_s = stay.queue, self.now()
+        if queue.paused or stay.unmet or self.is_held(stay) or self.is_exhausted(stay) or self.is_late(stay):
+            return False
+        if not stay.is_released and max(stay.send.due_s, stay.arrived_s + queue.delay_s) > now_s:
+            return False
+        if not stay.has_key and any(one is not stay for one in self.rivals(stay.send, queue)):
+            return False
+        group = [one for one in self.live(queue) if queue.fifo and one.send.group == stay.send.group]
+        is_ordered = all("order" not in one.copy.waived for one in group) or len(group) == 1
+        return is_ordered and not self.ahead_of(stay) and not any(map(self.is_held, group))
+
+    # --- changes
+
+    def arrive(self, copy, queue, way, previous=None, *, source=None, is_optional=False):
+        """Expect a message. An undo puts it in its former place, and makes its dependents wait again."""
+        rank = previous.rank if way == "undo" else next(self._ranks)
+        stay = Stay(copy, queue, way, self.now(), rank, previous, source, is_optional=is_optional)
+        self.stays.append(stay)
+        return stay
+
+    def lose_track(self, stays):
+        """An undo may have brought these back, only for them to be dropped."""
+        for stay in stays:
+            stay.previous.is_doubtful = True
+
+    def _link(self, stay):
+        """Find the dependencies of a message that has arrived, in both directions."""
+        if stay.source is not None:
+            return
+        tasks = self.tasks(stay.queue)
+        here = {one.send for one in tasks}
+        stay.unmet = {one for one in stay.send.parents if one in here or not self._knows_success(stay, one)}
+        if stay.way == "undo":
+            for child in tasks:
+                if stay.send in child.send.parents:
+                    child.unmet.add(stay.send)
+
+    def end(self, stay, how):
+        stay.end, stay.ended_s = how, self.now()
+        self.reached[f"end: {how}"] += 1
+        if how == "done":
+            for child in self.stays:
+                if child.queue is stay.queue:
+                    child.unmet.discard(stay.send)
+
+    # --- checks
+
+    def check_delivery(self, stay, batch):
+        """``batch`` has the messages that the same receive has delivered before this one."""
+        send, way = stay.send, stay.way
+        require(not stay.queue.paused, "pause", way, f"{stay} is delivered")
+        self.reached[f"delivery after: {way}"] += 1
+        require(not (self.is_early(stay) and stay.owes("due time")), "due time", way, f"{stay} runs early")
+        require(not (self.is_late(stay) and stay.owes("deadline")), "deadline", way, f"{stay} runs too late")
+        here = {one.send: one for one in self.tasks(stay.queue)}
+        for parent in stay.unmet if stay.owes("dependencies") else ():
+            cause = here[parent].way if parent in here and here[parent].arrived_s > stay.arrived_s else way
+            is_met = parent not in here and self.has_succeeded(parent)
+            require(is_met, "dependencies", cause, f"{stay} runs before {parent.body}")
+        for other in self.rivals(send, stay.queue) if stay.owes("unique key") else ():
+            is_free = other is stay or not (other.has_key and other.owes("unique key"))
+            require(is_free, "unique key", way, f"{stay} runs while {other.send.body} has its key")
+        stay.has_key = True
+        for other in self.ahead_of(stay):
+            is_excused = other in batch or "order" in stay.copy.waived | other.copy.waived
+            require(is_excused, "order", other.way, f"{stay} is delivered before {other.send.body}")
+
+    def check_leftovers(self, queue):
+        """After good consumers have had all the time, only what waits for a missing dependency may be left."""
+        left = self.live(queue)
+        here = {one.send for one in left}
+        excused = {one for one in left if one.unmet - here}
+        for _ in left:
+            for stay in left:
+                others = [*self.ahead_of(stay), *self.rivals(stay.send, queue)]
+                others += [one for one in left if one.send in stay.unmet or (queue.fifo and "order" in one.copy.waived)]
+                if excused.intersection(others):
+                    excused.add(stay)
+        for stay in left:
+            require(stay in excused, "what is ready runs", stay.way, f"{stay} stays for ever")
+
+    def observe(self, listings, doing):
+        """Compare the listings of all queues with the model, and return the messages that have arrived.
+
+        A message may leave by itself only if it has failed. It then goes to the dead-letter queue, if there is one.
+        """
+        strangers = {queue: {row["number"]: row for row in rows} for queue, rows in listings.items()}
+        known = [one for one in self.stays if not one.end and one.row is not None]
+        expected = [one for one in self.stays if not one.end and one.row is None]
+        missing = [one for one in known if not _find_again(one, strangers[one.queue])]
+        for stay in expected:
+            if _find_new(stay, strangers[stay.queue]):
+                continue
+            dead = strangers.get(stay.queue.dead, {}).values()
+            if stay.is_optional and not any(row["body"] == stay.send.body for row in dead):
+                self.stays.remove(stay)
+            else:
+                missing.append(stay)
+        arrived = [one for one in expected if one in self.stays]
+        for stay in arrived:
+            stay.copy.waived |= stay.waives - {"regions"}
+            if stay.way == "undo":
+                stay.previous.is_undone = True
+        for stay in arrived:
+            self._link(stay)
+        dead_letters = self._explain(missing, strangers, doing)
+        for queue, rows in strangers.items():
+            for row in rows.values():
+                raise BrokenPromiseError(self._why_not(row["body"], queue), doing, f"{row['body']} is in {queue.name}")
+        for stay in arrived + dead_letters:
+            self._check_arrival(stay)
+        return arrived
+
+    def _explain(self, missing, strangers, doing):
+        """Dependencies are older sends, so one pass in the order of the sends follows a chain of failures."""
+        dead_letters = []
+        for stay in sorted(missing, key=lambda one: int(one.send.body[1:])):
+            why = self._why_failed(stay, doing)
+            require(why, "nothing is lost", doing, f"{stay} is missing")
+            self.end(stay, "failed")
+            self.reached[f"failure: {why}"] += 1
+            if stay.queue.dead is not None:
+                dead_letters.append(one := self.dead_letter(stay))
+                require(_find_new(one, strangers[one.queue]), "nothing is lost", doing, f"{stay} is no dead letter")
+        for stay in sorted(dead_letters, key=lambda one: one.row["number"]):
+            stay.rank = next(self._ranks)
+        return dead_letters
+
+    def dead_letter(self, stay):
+        return self.arrive(stay.copy, stay.queue.dead, "dead letter", stay, source=stay.queue)
+
+    def _why_failed(self, stay, doing):
+        if self.is_held(stay) or stay.source is not None:
+            return ""
+        here = {one.send for one in self.tasks(stay.queue)}
+        rivals = [one for one in self.rivals(stay.send, stay.queue) if one is not stay]
+        reasons = {
+            "deadline": self.is_late(stay),
+            "attempts": self.is_exhausted(stay) and doing == "receive",
+            "dependency": stay.unmet - here,
+            "unique key": stay.row is None and stay.queue.dead is not None and rivals,
+        }
+        return next((why for why, applies in reasons.items() if applies), "")
+
+    def _why_not(self, body, queue):
+        """Name the promise that an unexpected message breaks."""
+        stays = [one for one in self.stays if one.send.body == body]
+        if any(one.ended_s < one.queue.forgotten_s for one in stays):
+            return "erased is unreadable"
+        if any(one.end in ("cancelled", "deleted by an operator") for one in stays):
+            return "cancelled stays cancelled"
+        return "comes back once" if any(one.queue is queue for one in stays) else "nothing appears"
+
+    def _check_arrival(self, stay):
+        send, way, row = stay.send, stay.way, stay.row
+        self.reached[f"arrival: {way}"] += 1
+        if stay.previous is not None and "regions" not in stay.waives and way != "redrive":
+            require(stay.previous.queue.confines(stay.queue), "regions", way, f"{stay} has left its regions")
+        if stay.end:
+            return
+        require((row["group"] or "") == send.group, "group", way, f"{stay} has the group {row['group']}")
+        label = row["attributes"].get("label", {}).get("value")
+        require(label == send.body, "attributes", way, f"{stay} has the label {label}")
+        stay.has_key = self.rivals(send, stay.queue) == [stay]
+
+
+def _find_again(stay, rows):
+    if (row := rows.pop(stay.row["number"], None)) is not None:
+        stay.row = row
+    return row is not None
+
+
+def _find_new(stay, rows):
+    numbers = [number for number, row in rows.items() if row["body"] == stay.send.body]
+    stay.row = rows.pop(min(numbers)) if numbers else None
+    return bool(numbers)
