@@ -137,7 +137,14 @@ class ProtectedQueues(HonouredSettings):
             for name, record in planned.planned.items():
                 found = (before and after) if name == after.name else self.followers.queue(name)
                 if found and _history_s(record) < _history_s(found) and self.unix_ms > found.created_ms + NEW_QUEUE_MS:
-                    self._check_right(asker, "DeleteQueue", name)  # That, too, would erase its history.
+                    self._check_may_erase(asker, found)
+
+    def _check_may_erase(self, asker: Asker, queue: QueueMetadata) -> None:
+        """Whoever may delete a queue could erase its history that way."""
+        try:
+            self._check_right(asker, "DeleteQueue", queue.name)
+        except AccessDeniedError:
+            self.access.check_may_shorten_history(asker[0], queue, asker[1])
 
     def _check_right(self, asker: Asker, action: str, name: str, instead: str = "") -> None:
         queue = self.followers.queue(name)

@@ -17,8 +17,13 @@ from distribution_manager.access.policy_conditions import PolicyError
 from distribution_manager.core.etcd.records import SUBSCRIPTION_PREFIX, QueueMetadata
 from distribution_manager.core.placement.queue_preferences import preferences_of
 from distribution_manager.core.queue_config.history_attributes import ARCHIVE, ARCHIVE_SINCE, HISTORY, archive_ms
-from distribution_manager.core.queue_config.queue_attributes import TAGS, asked_encryption, region_names
-from distribution_manager.core.queue_config.regions import ALLOWED_EXPORTS, exports_to
+from distribution_manager.core.queue_config.queue_attributes import (
+    ALLOWED_EXPORTS,
+    TAGS,
+    asked_encryption,
+    region_names,
+)
+from distribution_manager.core.queue_config.regions import exports_to
 from distribution_manager.core.queue_config.schedule_attributes import PAUSED_SCHEDULES, SCHEDULE_PREFIX
 from distribution_manager.core.queue_config.shard_layout import ON_FULL
 from distribution_manager.core.queue_config.task_attributes import COPY_TO, subscribers_of

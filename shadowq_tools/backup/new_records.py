@@ -14,13 +14,14 @@ from distribution_manager.access.iam_wildcards import matcher
 from distribution_manager.access.policy import json_object, listed
 from distribution_manager.core.etcd.records import SUBSCRIPTION_PREFIX, QueueMetadata
 from distribution_manager.core.queue_config.queue_attributes import (
+    ALLOWED_EXPORTS,
     ALLOWED_REGIONS,
     PREFERRED_PRIMARY_REGION,
     SHADOW_FACTOR,
     TAGS,
     redrive_policy,
 )
-from distribution_manager.core.queue_config.regions import ALLOWED_EXPORTS, exports_to
+from distribution_manager.core.queue_config.regions import exports_to
 from distribution_manager.core.queue_config.schedule_attributes import PAUSED_SCHEDULES, schedules_of
 from distribution_manager.core.queue_config.shard_layout import ON_FULL
 from distribution_manager.core.queue_config.task_attributes import COPY_TO, subscribers_of

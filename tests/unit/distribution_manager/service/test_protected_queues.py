@@ -264,9 +264,9 @@ async def test_following_gives_nobody_power_over_another_queue(cluster):
         (cluster.create("q", redrive("q-dead") | deny(), by=sender), "setqueueattributes"),
         (cluster.create("spy", {"ProtectLike": "victim"}, by=sender), "getqueueattributes"),
         (cluster.change("victim", {"ProtectLike": ""}, by=key("v", queues=("victim",))), "setqueueattributes"),
-        (cluster.create("q", redrive("q-dead") | {"HistorySeconds": "0"}, by=setter), "deletequeue"),
-        (cluster.create("future", {"HistorySeconds": "0"}, by=setter), "deletequeue"),
-        (cluster.change("victim", {"ProtectLike": "short"}, by=setter), "deletequeue"),
+        (cluster.create("q", redrive("q-dead") | {"HistorySeconds": "0"}, by=setter), "ShortenHistory"),
+        (cluster.create("future", {"HistorySeconds": "0"}, by=setter), "ShortenHistory"),
+        (cluster.change("victim", {"ProtectLike": "short"}, by=setter), "ShortenHistory"),
     ):
         with pytest.raises(AccessDeniedError, match=lacking):
             await call
