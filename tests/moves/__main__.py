@@ -1,14 +1,12 @@
 """Runs random examples of moves against the model, and shrinks one for each promise that breaks: docs/simulation.md."""
 
 import argparse
-import gc
-import logging
 import sys
 import time
 from collections import Counter, defaultdict
 from concurrent.futures import ProcessPoolExecutor
 
-from tests.moves.examples import run_seed, shrink
+from tests.moves.examples import prepare_process, run_seed, shrink
 
 REPORT_SEEDS = 500
 
@@ -16,12 +14,6 @@ REPORT_SEEDS = 500
 def seeds_in(text):
     first, _, last = text.partition("-")
     return range(int(first), int(last or first) + 1)
-
-
-def prepare():
-    logging.disable(logging.WARNING)
-    gc.freeze()
-    gc.set_threshold(100_000)
 
 
 def main():
@@ -32,7 +24,7 @@ def main():
     parser.add_argument("--whole", action="store_true", help="do not shrink the examples that fail")
     options = parser.parse_args()
     failures, reached, began_s = defaultdict(list), Counter(), time.monotonic()
-    with ProcessPoolExecutor(options.jobs, initializer=prepare) as pool:
+    with ProcessPoolExecutor(options.jobs, initializer=prepare_process) as pool:
         for count, example in enumerate(pool.map(run_seed, options.seeds, chunksize=10), 1):
             reached += example.reached
             if example.kind:

@@ -4,7 +4,9 @@ Model: each example draws its own weights for steps and options, most of them 0,
 often. A step is plain data, and the same setup and steps give the same run.
 """
 
+import gc
 import inspect
+import logging
 import random
 from collections import Counter
 from dataclasses import dataclass, field, fields, replace
@@ -172,6 +174,12 @@ class Dice:
         if not self.setup.fifo:
             options |= self._some(0.3, priority=[1, 4, 5], due=["delay", "until", "DelaySeconds"])
         return options
+
+
+def prepare_process():
+    logging.disable(logging.WARNING)
+    gc.freeze()
+    gc.set_threshold(100_000)
 
 
 def run_seed(seed):

@@ -114,6 +114,8 @@ def _range(world, since, until):
 def _streamed(world, path, **query):
     def command(**more):
         lines = world.service.admin("POST", path, **query, **more)
+        if lines and lines[-1].get("refusals"):
+            raise RefusedError(lines[-1]["refusals"][0])
         return lines and lines[-1] | {"count": lines[-1]["messages"]}
 
     return command
@@ -132,15 +134,22 @@ def undo(world, number, queue, *, since=0, until=0, again=False, partial=False, 
     command = _streamed(world, "undo", queue=queue.name, **times, **flags, **_filter(body, only_group))
     if (done := _operate(world, "undo", command, risks, Manner(**manner))) is None:
         return
-    expected = []
+    expected, is_known = [], lambda one: one.arrived_s > queue.forgotten_s and not one.is_undone
+    certain = {one.send for one in stays if one.end in ("", "done") and is_known(one)} - {one.send for one in chosen}
     for stay in sorted(chosen, key=lambda one: one.rank):
         has_twin = any(one.send is stay.send and one.copy is not stay.copy for one in stays)
         is_late = world.is_late(stay) and "deadline" not in done.waived
-        is_optional = has_twin or is_late or stay.arrived_s < queue.erased_s or stay.is_doubtful
-        copy = stay.copy
-        expected.append(world.arrive(copy, queue, "undo", stay, source=stay.source, is_optional=is_optional))
+        is_blocked = stay.source is None and not certain.issuperset(stay.send.parents)
+        is_optional = has_twin or is_late or is_blocked or stay.arrived_s < queue.erased_s or stay.is_doubtful
+        if not is_optional:
+            certain.add(stay.send)
+        expected.append(world.arrive(stay.copy, queue, "undo", stay, source=stay.source, is_optional=is_optional))
         expected[-1].waives = done.waived
     for stay in _check_count(world, "undo", done, expected):
+        for child in stays if not stay.end and stay.owes("dependencies") else ():
+            has_run = (child.end == "done" and not child.is_undone) or world.is_held(child)
+            is_ahead = has_run and stay.send in child.send.parents and child.owes("dependencies")
+            require(not is_ahead, "dependencies", "undo", f"{stay} is back, although {child.send.body} has run")
         overtaken = [one for one in _later_runs(world, stay) if one.end == "done" or world.is_held(one)]
         for later in overtaken if not stay.end and stay.owes("order") else ():
             require(
