@@ -184,11 +184,14 @@ class TraceLine(Line, total=False):
     """``type``: a "message" for each that was found, or a "notice"; at last "end" or "failed".
 
     ``waits_in``: the queues that still have it. ``gaps``: why steps may be missing. ``more``: the limit was reached.
+    ``call``: a task's function and arguments, with ``bodies=1``. ``dependents``: the ids of tasks that depend on it.
     """
 
     id: str
     queue: str
     body: str
+    call: str
+    dependents: list[str]
     steps: list[Step]
     waits_in: list[str]
     gaps: list[str]

@@ -30,21 +30,22 @@ class _Properties(msgspec.Struct):
     shadowq_follows: str = ""
 
 
-class _Envelope(msgspec.Struct):
+class Envelope(msgspec.Struct):
     headers: _Headers
     properties: _Properties
 
 
-def _envelope(content: Content) -> _Envelope | None:
+def envelope_of(content: Content) -> Envelope | None:
+    """Return None unless the message is a task of ShadowQ's transport for Celery."""
     try:
-        return msgspec.json.decode(content.body, type=_Envelope) if content.body.startswith('{"body"') else None
+        return msgspec.json.decode(content.body, type=Envelope) if content.body.startswith('{"body"') else None
     except msgspec.MsgspecError, RecursionError:
         return None
 
 
 def marked(content: Content, now_unix_ms: int) -> Content:
     """Return the content for a message that may have run before."""
-    if _envelope(content) is None:
+    if envelope_of(content) is None:
         return content
     others = [one for one in unpack_attributes(content.attributes) if one[0] != RERUN]
     attributes = sorted([*others, (RERUN, "Number", str(now_unix_ms))], key=itemgetter(0))
@@ -59,7 +60,7 @@ class Followers:
 
     def is_sent_again(self, content: Content) -> bool:
         """Call it for each chosen message in the order of their sends, also for those that have come back before."""
-        if (envelope := _envelope(content)) is None:
+        if (envelope := envelope_of(content)) is None:
             return False
         follows = hash(envelope.properties.shadowq_follows) in self._rerun
         if len(self._rerun) < TASKS_REMEMBERED_MAX:

@@ -328,6 +328,39 @@ def test_a_replay_follows_the_messages_of_other_shards_that_an_undo_has_put_into
     assert sorted(bodies(consume(copy, 3))) == ["handled a", "handled b", "handled c"]
 
 
+def test_a_trace_shows_the_call_and_follows_it_into_its_dependents(sqs, you):
+    queue = Queue(sqs, StatusRetentionSeconds=600)
+
+    def send(function, **options):
+        attributes = text(**{FUNCTION: function}, **{f"shadowq.{name}": one for name, one in options.items()})
+        body = '{"arguments":{"order":4711}}'
+        return sqs.send_message(QueueUrl=queue.url, MessageBody=body, MessageAttributes=attributes)["MessageId"]
+
+    charge = send("charge", name="paid")
+    ship = send("ship", after="paid")
+    mail, unrelated = send("mail", after=ship), send("tidy")
+    printed = you.says("trace", charge, "--bodies", "--queue", queue.name)
+    calls = {charge: "charge", ship: "ship", mail: "mail"}
+    assert re.findall("^message .*", printed, re.M) == [f"message {one}  {calls[one]}(order=4711)" for one in calls]
+    assert f"Task {ship} depends on it." in printed
+    printed = you.says("trace", charge, "--queue", queue.name)
+    assert (mail in printed, unrelated in printed, "charge" in printed, "order" in printed) == (True, *[False] * 3)
+
+
+def test_a_trace_does_not_say_that_a_deleted_queue_took_a_message(clients, sqs, you):
+    queue, topic = Queue(sqs, name="gone"), clients.sns.create_topic(Name="orphans")["TopicArn"]
+    clients.sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=queue.get("QueueArn"))
+    sqs.delete_queue(QueueUrl=queue.url)
+    clients.publish("orphans", "for nobody")
+
+    def says_so():
+        printed = you.run("trace", "for nobody", "--queue", "topic:orphans")[1]
+        assert "took it" not in printed
+        return "gone did not get it" in printed
+
+    wait_for(says_so, 30)
+
+
 def test_a_trace_says_where_it_cannot_follow(clients, sqs, you):
     arn, since = Queue(sqs, name="forgetful", HistorySeconds=0).get("QueueArn"), moment()
     clients.sns.subscribe(TopicArn=clients.sns.create_topic(Name="news")["TopicArn"], Protocol="sqs", Endpoint=arn)

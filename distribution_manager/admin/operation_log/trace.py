@@ -2,6 +2,7 @@
 
 Model: nodes search their own logs, newest first, and the shards take turns. For each find, the entries whose events
 have the message's id make its story in one queue. The story goes on wherever it came from or went: trace_steps.py.
+The stories of the tasks that depend on a find come after its own.
 Invariant: the answer says so if it may lack a message or a part of its story.
 """
 
@@ -30,8 +31,9 @@ from distribution_manager.admin.operation_log.log_reader import (
     MistakeError,
     require_history,
 )
-from distribution_manager.admin.operation_log.selection import arrivals
+from distribution_manager.admin.operation_log.selection import PLACE_BITS, Arrival, arrivals
 from distribution_manager.admin.operation_log.trace_steps import Lead, Story
+from distribution_manager.admin.operation_log.traced_calls import Parent
 from distribution_manager.admin.route_dispatch import Call, handles
 from distribution_manager.core.etcd.records import QueueMetadata, meta_key
 from distribution_manager.core.manager import ManagerCore
@@ -46,6 +48,7 @@ from shadowq.protocol.commands import Configure, ShardKey, encode
 from shadowq.protocol.errors import RejectedError
 from shadowq.protocol.history import NO_IDENTITY, Fate, Identity, Search, Searched, has_text, needle_for_key
 from shadowq.protocol.ids import is_message_id, message_id, parts_of_id
+from shadowq.protocol.task_options import STATUS_RETENTION
 from shadowq.protocol.topics import is_topic
 from shadowq.runtime.slices import REST_SECONDS, in_slices
 from shadowq.telemetry.logs import time_text
@@ -54,6 +57,8 @@ MESSAGES_DEFAULT, MESSAGES_MAX = 10, 100
 SEARCHES_MAX = 32
 """So many shards are searched at once. They begin REST_SECONDS apart, since each opens several connections."""
 ENTRIES_PER_STORY_MAX = 2_000
+DEPENDENTS_MAX = 20
+"""A trace follows each find into so many of the tasks that depend on it, directly or not."""
 QUEUES_NAMED_MAX = 5
 RECORDS_TRIED_MAX = 5
 """So many changes before a publish are looked at for the topic's record."""
@@ -155,13 +160,27 @@ class _Trace:
             self.unread[queue.name] = error
             return Searched([], 0, 0)
 
-    async def _tell(self, first: Lead) -> bool:
+    async def _tell(self, found: Lead) -> bool:
         """Return False if the story has ended before the period of its queue's history, and so is not told."""
+        waiting, room, is_told = deque([found]), DEPENDENTS_MAX, False
+        while waiting:
+            first = waiting.popleft()
+            if (first.queue, first.identities[0]) in self._seen or (story := await self._story(first)) is None:
+                continue
+            untold = [lead for one, lead in story.dependents.items() if (lead.queue, one) not in self._seen]
+            if len(untold) > room:
+                story.gaps.append("not all tasks that depend on it are traced")
+            waiting += untold[:room]
+            room, is_told = max(0, room - len(untold)), True
+            await self.out.write(story.line(message_id(*first.identities[0]), first.queue))
+        return is_told
+
+    async def _story(self, first: Lead) -> Story | None:
         story, leads, is_current = Story(self.bodies), deque([first]), False
         while leads:
             lead = leads.popleft()
             if (queue := self.core.directory.queue(lead.queue)) is None:
-                story.gaps.append(f"{lead.queue} does not exist, or was deleted with its history")
+                story.add_missing(lead.queue)
                 continue
             try:
                 is_current |= await self._follow(story, queue, lead)
@@ -170,9 +189,7 @@ class _Trace:
                 story.gaps.append(f"{queue.name} cannot be read now")
             leads += story.take_leads(self.core.directory.queues)
             await self.out.now_and_then(lambda: None)
-        if is_current:
-            await self.out.write(story.line(message_id(*first.identities[0]), first.queue))
-        return is_current
+        return story if is_current else None
 
     async def _follow(self, story: Story, queue: QueueMetadata, lead: Lead) -> bool:
         """Add what happened in one queue. Return whether the message is still there, or was within the period."""
@@ -214,7 +231,33 @@ class _Trace:
                     async for _ in in_slices(story.add_subscriptions(queue, arrival, then), rest_s=0, step=1):
                         pass
         life.end()
+        if life.first is not None:
+            await self._find_dependents(story, queue, shard, *life.first)
         return bool(life.keys) or last_ms >= reader.horizon_ms
+
+    async def _find_dependents(
+        self, story: Story, queue: QueueMetadata, home: ShardKey, arrival: Arrival, arrived_ms: int
+    ) -> None:
+        """A task's dependents are in its own shard, but Celery's may be in any."""
+        parent = Parent(arrival, keeps_statuses=STATUS_RETENTION in queue.attributes, bodies=self.bodies)
+        for shard in queue.shard_keys if parent.references else ():
+            reader, seqs = self._reader(shard), set[int]()
+            for text in parent.references:
+                asked = Search([], Filter(body=text), since_ms=max(0, arrived_ms - CLOCKS_APART_MS_MAX))
+                while (found := await reader.search(asked)).up_to_seq:
+                    seqs.update(found.seqs)
+                    asked = replace(asked, up_to_seq=found.up_to_seq)
+                    await self.out.now_and_then(lambda: None)
+                seqs.update(found.seqs)
+            later = sorted(seq for seq in seqs if shard != home or seq >= arrival.number >> 2 * PLACE_BITS)
+            if len(later) > ENTRIES_PER_STORY_MAX:
+                story.gaps.append("later tasks may depend on it")
+            async for logged in reader.each(later[:ENTRIES_PER_STORY_MAX]):
+                for one in parent.dependents_among(list(arrivals(logged))):
+                    if len(story.dependents) == DEPENDENTS_MAX:
+                        story.gaps.append("more tasks depend on it")
+                        return
+                    story.dependents[one.identity] = Lead(queue.name, (one.identity,), arrived_ms)
 
     async def _record_before(
         self, reader: LogReader, topic: QueueMetadata, logged: LoggedEntry

@@ -13,6 +13,7 @@ import msgspec
 
 from distribution_manager.admin.operation_log.log_reader import LoggedEntry
 from distribution_manager.admin.operation_log.selection import PLACE_BITS, Arrival, arrivals
+from distribution_manager.admin.operation_log.traced_calls import call_of
 from distribution_manager.core.etcd.records import QueueMetadata, queue_id_of
 from distribution_manager.core.queue_config.topic_attributes import Subscription, subscriptions_of
 from distribution_manager.service.filter_policies import Budget, Candidate, read_filter_policy
@@ -59,12 +60,13 @@ class _Moment:
 @dataclass
 class Story:
     bodies: bool
-    body: str | None = None
+    content: commands.Content | None = None
     gaps: list[str] = field(default_factory=list)
     leads: list[Lead] = field(default_factory=list)
     origins: list[tuple[ShardKey, commands.OutboxMessage]] = field(default_factory=list)
     moments: dict[str, list[_Moment]] = field(default_factory=dict)
     refusers: set[str] = field(default_factory=set)
+    dependents: dict[Identity, Lead] = field(default_factory=dict)
     _waits_in: list[str] = field(default_factory=list)
 
     def add_subscriptions(self, topic: QueueMetadata, arrival: Arrival, then: QueueMetadata | None) -> Iterator[None]:
@@ -87,6 +89,17 @@ class Story:
             self.gaps.append(f"the history lacks which other subscriptions {topic.name} had")
         elif not (recipients or others):
             texts.append("the topic had no subscription")
+
+    def correct(self, topic: str, subscriber: str, text: str) -> None:
+        """A publish only chooses its recipients. This says instead what became of one's copy."""
+        for moment in self.moments.get(topic, ()):
+            moment.texts = [f"{subscriber} {text}" if one == f"{subscriber} took it" else one for one in moment.texts]
+
+    def add_missing(self, queue: str) -> None:
+        if queue not in self.refusers:
+            self.gaps.append(f"{queue} does not exist, or was deleted with its history")
+            for topic in self.moments:
+                self.correct(topic, queue, "was to get it, but does not exist now")
 
     def life_in(self, queue: QueueMetadata, identities: tuple[Identity, ...]) -> Life:
         return Life(self, queue, identities, self._waits_in)
@@ -115,7 +128,13 @@ class Story:
     def line(self, found_id: str, queue: str) -> TraceLine:
         line: TraceLine = {"type": "message", "id": found_id, "queue": queue, "steps": list(self._steps())}
         line |= {"waits_in": list(dict.fromkeys(self._waits_in)), "gaps": list(dict.fromkeys(self.gaps))}
-        return line if self.body is None else line | {"body": abridged(self.body, BODY_CHARACTERS_MAX)}
+        if self.dependents:
+            line["dependents"] = [message_id(*one) for one in self.dependents]
+        if self.content is not None:
+            line["body"] = abridged(self.content.body, BODY_CHARACTERS_MAX)
+            if call := call_of(self.content):
+                line["call"] = abridged(call, BODY_CHARACTERS_MAX)
+        return line
 
 
 @dataclass
@@ -127,11 +146,14 @@ class Life:
     identities: tuple[Identity, ...]
     waits_in: list[str]
     keys: set[int] = field(default_factory=set)
+    first: tuple[Arrival, int] | None = None
+    """This has its first arrival in a queue, and the time."""
     _has_begun: bool = False
 
     def read(self, logged: LoggedEntry) -> list[Arrival]:
         """Add the steps of one entry. Return the message's publishes in it."""
         own = [one for one in arrivals(logged) if one.identity in self.identities]
+        self.first = self.first or next(((one, logged.entry.unix_ms) for one in own if one.heading is None), None)
         origins, leads = len(self.story.origins), len(self.story.leads)
         texts = [self._arrived(logged, one) for one in own]
         self.keys |= {one.key for one in own if one.heading is None}
@@ -152,8 +174,8 @@ class Life:
 
     def _arrived(self, logged: LoggedEntry, arrival: Arrival) -> str:
         story, command, carried = self.story, arrival.command, arrival.carried
-        if story.bodies and (story.body is None or arrival.heading is not None):
-            story.body = arrival.content.body
+        if story.bodies and (story.content is None or arrival.heading is not None):
+            story.content = arrival.content
         named = f" as {message_id(*arrival.identity)}"
         if isinstance(command, commands.Undo):
             return "put back by an undo"
@@ -212,9 +234,11 @@ class Life:
             self.story.leads.append(
                 Lead(target, (identity, id_of_copy(identity, number, target)), logged.entry.unix_ms)
             )
-        if any(isinstance(one.command, commands.Settle) for one in logged.entry.operations) and not self._is_new(
-            logged
-        ):
+        settles = [one.command for one in logged.entry.operations if isinstance(one.command, commands.Settle)]
+        if settles and not self._is_new(logged):
+            for missing in (one.missing for one in settles if one.missing):
+                self.story.refusers.add(missing)
+                self.story.correct(self.queue.name, missing, "did not get it: it did not exist, or was closed to it")
             yield f"could not be delivered, and goes to {', '.join(targets)}"
         elif not is_topic(self.queue.name):
             yield f"{_PASSED_ON[fate]} {', '.join(targets)}"

@@ -168,9 +168,11 @@ def run_trace(options: argparse.Namespace) -> None:
 
 def _story(line: TraceLine) -> str:
     width = max((len(step["queue"]) for step in line["steps"]), default=0)
-    rows = [f"message {line['id']}" + (f"  {json.dumps(line['body'], ensure_ascii=False)}" if "body" in line else "")]
+    shown = line.get("call") or (json.dumps(line["body"], ensure_ascii=False) if "body" in line else "")
+    rows = [f"message {line['id']}  {shown}".rstrip()]
     rows += [f"  {step['time']}  {step['queue']:<{width}}  {step['text']}" for step in line["steps"]]
     rows += [f"  It is still in {', '.join(line['waits_in'])}."] if line["waits_in"] else []
+    rows += [f"  Task {one} depends on it." for one in line.get("dependents", ())]
     rows += [f"  This is incomplete: {gap}." for gap in line["gaps"]]
     return "\n".join(map(printable, rows)) + "\n"
 

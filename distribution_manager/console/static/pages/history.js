@@ -87,7 +87,7 @@ export function Trace({ name }) {
     ${stories.map((story) => html`<${Story} key=${story.queue + story.id} ...${story} />`)}`;
 }
 
-function Story({ id, body, steps, waits_in, gaps }) {
+function Story({ id, body, call, steps, waits_in, gaps, dependents = [] }) {
   const events = steps.map((step) => ({
     when: time(step.time_ms), text: html`${queueLink(step.queue)}: <bdi>${step.text}</bdi>`,
   }));
@@ -96,8 +96,9 @@ function Story({ id, body, steps, waits_in, gaps }) {
       tools=${waits_in.length > 0 && html`<small>It is still in ${waits_in.join(", ")}.</small>`}>
       <div class="stack story">
         <${Timeline} label="Steps of ${id}" events=${events} />
+        ${dependents.map((one) => html`<p class="note">Task ${one} depends on it.</p>`)}
         ${gaps.map((gap) => html`<p class="note warn">This is incomplete: ${gap}.</p>`)}
-        ${body !== undefined && html`<${Body} text=${body} />`}
+        ${body !== undefined && html`<${Body} text=${call ?? body} />`}
       </div>
     <//>`;
 }
