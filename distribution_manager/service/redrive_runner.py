@@ -4,7 +4,7 @@ Model: the tasks are in etcd (metadata/redrive_tasks.py), so that after a failov
 Each step is a replicated ``Redrive`` command. It puts messages into the queue's outbox, and the owner delivers them
 from there, each once.
 Invariant: a task ends as COMPLETED only after its last message has been delivered, and waits for a target that is down.
-Its count of moved messages may be too low after a manager has died. No message is lost or moved twice.
+No message is lost or moved twice. Since version 7 the shards count what a task moves, so its last count is exact.
 """
 
 import asyncio
@@ -100,6 +100,7 @@ class _RedriveRun:
     async def run(self) -> None:
         """Raises QueueUnavailableError. The queue's owner then starts the task again."""
         pause_s = PAUSE_SECONDS_MIN
+        await self._recount()
         while (task := self._owned_task()) is not None:
             self._task = task
             try:
@@ -189,7 +190,17 @@ class _RedriveRun:
     def _rate_pause_s(self) -> float:
         return self._batch() / self._task.rate if self._task.rate else 0.0
 
+    async def _recount(self) -> None:
+        """An earlier run may not have saved its count, and the answer to a step may have been lost."""
+        asked, total = Redrive(self._task.task, 0, permitted=self._task.permitted), 0
+        for shard in self._queue.shard_keys:
+            _, _, moved = await self._queues.execute(self._queue, shard, asked, INTERNAL)
+            assert isinstance(moved, Redriven), "a Redrive is answered by Redriven"
+            total += moved.count
+        self._moved = max(self._moved, total)
+
     async def _end(self, status: str, failure: str = "") -> None:
+        await self._recount()
         await self._write(status, failure)
         log.info("message move task %s of queue %s is %s", self._task.task, self._queue.name, status)
 

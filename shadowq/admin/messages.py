@@ -100,7 +100,8 @@ class MessagesPage(TypedDict):
 
 class ActStep(TypedDict):
     """Repeat the request with ``cursor`` until that is null. ``done``: matches acted on. ``waiting``: why it is
-    stalled. ``bound``: give it to the further steps.
+    stalled. ``bound``: give it to the further steps. ``repeated``: a client adds it if it has retried the step, whose
+    counts then lack what the first attempt did.
     """
 
     cursor: str | None
@@ -111,6 +112,7 @@ class ActStep(TypedDict):
     gone: int
     without_source: int
     waiting: str
+    repeated: NotRequired[bool]
     bound: NotRequired[str]
 
 

@@ -332,7 +332,9 @@ class AdminClient:
 
     def act_on_messages(self, query: MessagesQuery) -> ActStep:
         """One step: see docs/messages.md. It is idempotent."""
-        return self.call(routes.ACT_ON_MESSAGES(query))
+        (route, asked, _), failures = routes.ACT_ON_MESSAGES(query), list[_UnavailableError]()
+        step = self._read(_Request("POST", route.path, asked), lambda one: route.decode_answer(one.read()), failures)
+        return step | {"repeated": True} if failures else step
 
     def send_message(self, queue: str, job: str, message: NewMessage | Record, *, dry_run: bool = False) -> SentMessage:
         """The same message with the same ``job`` is sent once, so retries are idempotent."""
@@ -372,8 +374,17 @@ class AdminClient:
     def _ask(self, request: _Request, decode: Callable[[bytes], T]) -> T:
         return self._read(request, lambda response: decode(response.read()))
 
-    def _read(self, request: _Request, take: Callable[[http.client.HTTPResponse], T]) -> T:
-        retries, failures = Retries(self._policy, self._failover, time.monotonic()), list[_UnavailableError]()
+    def _read(
+        self,
+        request: _Request,
+        take: Callable[[http.client.HTTPResponse], T],
+        failures: list[_UnavailableError] | None = None,
+    ) -> T:
+        """``failures`` gets the error of each attempt that has failed."""
+        retries, failures = (
+            Retries(self._policy, self._failover, time.monotonic()),
+            [] if failures is None else failures,
+        )
         for url, health in self._attempts(retries, failures):
             try:
                 with self._open(url, request) as response:

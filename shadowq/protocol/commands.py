@@ -506,6 +506,7 @@ class Redrive(Value, frozen=True, tag=12):
     ``target`` "" sends each message back to the queue that it was dead-lettered from. Messages that were sent to this
     queue directly stay. There may be many, so such a task goes through the queue by key; each step starts behind
     ``after``. ``began_unix_ms``: when the task began; see ``TaskOptions.unmet_unix_ms``.
+    Since version 7, a step for no messages answers with the count of all the task's steps in this shard.
     """
 
     task: str

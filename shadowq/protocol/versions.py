@@ -26,6 +26,10 @@ NEWEST = 7
 
 CLUSTER_IDS = 7
 """The cluster has an id (ClusterVersion.cluster_id), by which a database's outbox knows the cluster that it feeds."""
+COUNTED_REDRIVES = 7
+"""A shard counts the messages that each message move task has moved (commands/redrive.py)."""
+ERASED_VALUES = 7
+"""A message that only stores a value under its name erases the name's former value (tasks/names.py)."""
 DATED_ROWS = 7
 """Deduplication counts from a row's insert, and shards tell which rows they may have had (commands/relayed_rows.py)."""
 WHOLE_MOVES = 7

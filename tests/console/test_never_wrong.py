@@ -51,7 +51,7 @@ def test_a_redrive_keeps_its_rate_and_says_where_it_has_stopped(you, cluster, sq
     you.see(r"Rate1 per second.*running[1-9]\d* messages? redriven")
     you.page.keyboard.press("Escape")
     you.see(r"The redrive in \w+ has stopped after")
-    done = int(re.search(r"after (\d+)", you.page.get_by_role("alert").inner_text())[1])
+    done = int(re.search(r"after at least (\d+)", you.page.get_by_role("alert").inner_text())[1])
     wait_for(lambda: (len(held(cluster, queue.name)), len(held(cluster, dead.name))) == (1 + done, 90 - done), 60)
     you.click("Dismiss", "Redrive", f"Redrive {90 - done} messages")
     you.see("running[1-9]")

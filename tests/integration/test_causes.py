@@ -7,6 +7,7 @@ import json
 import re
 import shlex
 import time
+from http.client import HTTPResponse
 from pathlib import Path
 from typing import Any
 
@@ -169,8 +170,26 @@ def test_an_interrupted_act_tells_its_group_and_rate(
 
     with monkeypatch.context() as patched:
         patched.setattr(AdminClient, "act_on_messages", only_the_first_step)
-        (again,) = re.findall(f"{chosen} --resume .*", messages(f"delete {dead.name} {chosen}"))
-    assert messages(f"delete {dead.name} {again}")["done"] == 1
+        printed = messages(f"delete {dead.name} {chosen}")
+    (again,) = re.findall(f"{chosen} --resume .*", printed)
+    assert "so far: at least 0 messages deleted" in printed
+    assert messages(f"delete {dead.name} {again}").items() >= {("done", 1), ("at_least", True)}
+
+
+def test_an_act_whose_answer_is_lost_says_at_least(
+    sqs: Any, messages: Messages, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    _, dead = dead_letters(sqs, [letter("x")])
+    read, lost = HTTPResponse.read, []
+
+    def lose_one(response: HTTPResponse, *size: Any) -> bytes:
+        if b'"done":1' in (answer := read(response, *size)).replace(b" ", b"") and not lost:
+            lost.append(answer)
+            raise ConnectionResetError
+        return answer
+
+    monkeypatch.setattr(HTTPResponse, "read", lose_one)
+    assert messages(f"redrive {dead.name} --all").items() >= {("done", 0), ("at_least", True)}
 
 
 def test_the_printed_command_redrives_a_group_of_plain_messages(

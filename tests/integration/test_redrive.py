@@ -169,5 +169,6 @@ def test_a_task_survives_its_manager(cluster: LocalCluster) -> None:
             return ""
 
     until(lambda: status() == "COMPLETED")
+    assert queues.task(far)["ApproximateNumberOfMessagesMoved"] == 60
     url = far.get_queue_url(QueueName="orders")["QueueUrl"]
     assert sorted(queues.receive_all(far, url)) == sorted(queues.bodies)

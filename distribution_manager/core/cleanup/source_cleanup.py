@@ -15,7 +15,7 @@ from distribution_manager.core.shard_scan import ShardScan
 from shadowq.protocol.commands import OUTBOX_NAME, Forget
 from shadowq.protocol.node_messages import ListSources, Sources
 
-JOB_PREFIXES = ("copy/", "repair/", "replay/", "send/")
+JOB_PREFIXES = ("copy/", "redrive/", "repair/", "replay/", "send/")
 """The sources of operators' commands. Kafka's partitions are never forgotten: their rows are the bridge's positions."""
 
 

@@ -265,11 +265,13 @@ def run_purge(options: argparse.Namespace) -> None:
 
 
 def _all_steps(client: AdminClient, asked: MessagesQuery, resume: str | None) -> Counter[str]:
-    """``resume``: JOB:CURSOR, and then :BOUND and :MOST if the act has them."""
+    """``resume``: JOB:CURSOR, and then :BOUND and :MOST if the act has them. ``at_least`` marks inexact counts."""
     query = (
         _resumed(asked, resume) if resume else asked | {"job": asked.get("job", secrets.token_hex(8)), "cursor": "0"}
     )
     counts, held, told = Counter[str](), 0, {""}
+    if resume:
+        counts["at_least"] = True
     with ProgressBar() as bar:
         while True:
             try:
@@ -279,12 +281,15 @@ def _all_steps(client: AdminClient, asked: MessagesQuery, resume: str | None) ->
                     raise
                 place = ":".join(str(query.get(name)) for name in ("job", "cursor", "bound", "most") if name in query)
                 again = as_options({name: query.get(name) for name in ("cause", "by", "rate")} | {"resume": place})
+                counts["at_least"] = True  # The step that was under way may go on.
                 notify(f"so far: {_summary(query, counts)}")
                 problem = str(error) or "interrupted"
                 raise ClusterError(
                     f"{problem}. Nothing is lost. To continue, rerun the command with {again}"
                 ) from error
             counts.update({name: step[name] for name in ("examined", "done", "in_flight", "without_source", "gone")})
+            if step.get("repeated") and not query.get("dry_run"):
+                counts["at_least"] = True
             if step["cursor"] is None:
                 return counts
             query["cursor"], held = step["cursor"], held or step["held"]
@@ -309,4 +314,6 @@ def _resumed(asked: MessagesQuery, resume: str) -> MessagesQuery:
 def _summary(query: MessagesQuery, counts: Counter[str]) -> str:
     verb = f"{'would be ' * query.get('dry_run', False)}{ACTS[query['act']][0]}"
     done = f"{counts['done']:,} of {counts['examined']:,} messages {verb}"
+    if counts["at_least"]:
+        done = f"at least {counted(counts['done'], 'message')} {verb}"
     return "; ".join([done, *(f"{counts[name]:,} {text}" for name, text in LEFT_OUT.items() if counts[name])])

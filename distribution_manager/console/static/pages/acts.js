@@ -114,16 +114,22 @@ function Scope({ of, facts }) {
   return html`<${Facts} of=${{ ...where, ...filters, Filter: none, Rate: rate }} />`;
 }
 
+// A step whose answer was lost is repeated, even by the browser itself, and then counts only what was left to do.
+// So the count of an act is exact only once it has reached the number that was confirmed.
+const tally = (done, isShort) => `${isShort ? "at least " : ""}${counted(done, "message")}`;
+
 // `last`: the button that takes the place of Pause at the end. `expected`: how many will match, if that is known.
 function Progress({ steps: { place, paused, ended, error, toggle }, label, done, leave, last, expected }) {
   const notes = Object.entries(LEFT_OUT)
     .flatMap(([name, text]) => (place[name] ? `${number(place[name])} ${text}` : []));
   if (place.waiting) notes.push(`waiting: ${place.waiting}`);
+  const isShort = (ended || paused) && place.done < expected;
+  if (isShort && ended) notes.push(`${number(expected)} were counted before`);
   const share = expected ? place.done / expected : place.examined / (place.held || Infinity);
   return html`
     <div class="progress">
       <small>${label}: ${ended ? "finished" : paused ? "paused" : "running"}</small>
-      <strong role="status" aria-busy=${!ended && !paused}>${counted(place.done, "message")} ${done}</strong>
+      <strong role="status" aria-busy=${!ended && !paused}>${capital(tally(place.done, isShort))} ${done}</strong>
       <progress aria-label=${expected ? capital(done) : "Examined"} value=${ended ? 1 : share} />
       <small>${[`${number(place.examined)} examined`, ...notes].join(" · ")}</small>
     </div>
@@ -184,7 +190,7 @@ export function Act({ job, facts, from, changed }) {
   useLayoutEffect(() => () => void steps.settled().then(changed), []);
   useStopWarning(!steps.ended, async () => {
     const { done, cursor } = await steps.settled();
-    return `The ${job.act} in ${job.queue} has ${cursor ? "stopped" : "ended"} after ${counted(done, "message")}.`;
+    return `The ${job.act} in ${job.queue} has ${cursor ? "stopped" : "ended"} after ${tally(done, done < job.most)}.`;
   });
   return html`
     <${Dialog} title="${capital(job.act)} messages">

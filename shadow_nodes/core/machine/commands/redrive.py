@@ -8,6 +8,7 @@ from shadow_nodes.core.machine.backlog.message import Message
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import completion, enqueue, priority_order, retention
 from shadow_nodes.core.machine.tasks.task_index import Task
+from shadowq.protocol import versions
 from shadowq.protocol.commands import DENIED, Redrive, Redriven
 from shadowq.protocol.tasks import Phase
 
@@ -22,6 +23,17 @@ def redrive(state: State, command: Redrive) -> Redriven:
     ``Redriven.remaining`` is 0 once a later Redrive of the task could move nothing more. If it is not 0 although
     nothing was moved, the task has to wait for outbox messages to be settled, or for messages in flight.
     """
+    if state.version < versions.COUNTED_REDRIVES:
+        return _step(state, command)
+    total = state.accepted.last.get(job := f"redrive/{command.task}", 0)
+    if not command.max_messages:
+        return Redriven(total, 0)
+    if (moved := _step(state, command)).count:
+        state.accepted.take(job, total + moved.count, state.now_ms)
+    return moved
+
+
+def _step(state: State, command: Redrive) -> Redriven:
     if command.permitted is not None:
         state.enter_task_mode()  # a tail does not show a dead letter without giving it up
     if state.task_mode:

@@ -11,10 +11,12 @@ import pytest
 from msgspec.structs import replace
 
 from distribution_manager.core.etcd.records import QueueMetadata
-from distribution_manager.core.metadata.redrive_tasks import FAILED, RedriveTask
+from distribution_manager.core.metadata.redrive_tasks import CANCELLING, FAILED, RedriveTask
 from distribution_manager.service.redrive_runner import SOURCE_DENIED, _RedriveRun
-from shadowq.protocol.commands import DENIED, Redriven
+from shadowq.protocol import versions
+from shadowq.protocol.commands import DENIED, Content, Redrive, Redriven, Send, Upgrade
 from shadowq.protocol.limits import CHECKPOINT_COPIED_BYTES_MAX, MIB
+from tests.unit.shadow_nodes.core.machine.machine_driver import Shard
 
 QUEUE = QueueMetadata(queue_id=f"{7:016x}", name="dead")
 TASK = RedriveTask(task="1")
@@ -57,6 +59,22 @@ async def test_a_task_fails_at_a_dead_letter_that_it_may_not_return() -> None:
     redrive = _RedriveRun(queues, QUEUE, replace(TASK, permitted=("mine",)))
     assert await redrive._step() == (True, False)
     assert queues.ended == replace(TASK, status=FAILED, failure=SOURCE_DENIED, moved=2)
+
+
+async def test_a_cancelled_task_counts_what_a_lost_manager_has_moved() -> None:
+    shard = Shard()
+    shard.do(Upgrade(versions.COUNTED_REDRIVES))
+    shard.do(Send([Content("x")] * 9))
+    for task, most in (TASK.task, 2), ("another", 1), (TASK.task, 3):
+        shard.do(Redrive(task, most, "target"))
+
+    class OneShard(Queues):
+        async def execute(self, queue: QueueMetadata, key: str, command: Any, principal: Any) -> Any:
+            return 1, 1, shard.do(command)
+
+    queues: Any = OneShard()
+    assert await _RedriveRun(queues, QUEUE, replace(TASK, status=CANCELLING))._step() == (True, False)
+    assert queues.ended.moved == 5
 
 
 async def test_a_task_moves_large_messages_a_few_at_a_time() -> None:
