@@ -28,6 +28,7 @@ from shadowq.contrib.sqs_client import (
     UnavailableError,
 )
 from shadowq.outbox.messages import new_row
+from shadowq.protocol import moves
 from shadowq.protocol.dead_letter_queues import (
     INHERITED,
     PROTECT_LIKE,
@@ -43,8 +44,9 @@ from shadowq.protocol.limits import (
     RETENTION_SECONDS_MAX,
     RETENTION_SECONDS_MIN,
 )
+from shadowq.protocol.moves import Move, Property
 from shadowq.protocol.relaying import DELAY, Row
-from shadowq.protocol.tasks import REDRIVEN
+from shadowq.protocol.tasks import REDRIVEN, RETRIED
 from shadowq.v1 import ERROR_BYTES_MAX, RETRY_S_MAX, TRACEBACK_BYTES_MAX
 from shadowq.v1.texts import fitted
 
@@ -90,6 +92,7 @@ class Delivery:
     attributes: dict[str, str]
     receive_count: int
     group_id: str = ""
+    arrived_unix_s: float = 0
 
 
 class Failure(NamedTuple):
@@ -326,7 +329,7 @@ class Queues:
             VisibilityTimeout=lease_s,
             WaitTimeSeconds=wait_s,
             MessageAttributeNames=["All", REDRIVEN],
-            MessageSystemAttributeNames=["ApproximateReceiveCount", GROUP],
+            MessageSystemAttributeNames=["ApproximateReceiveCount", "SentTimestamp", GROUP],
         )
         deliveries = (
             Delivery(
@@ -337,6 +340,7 @@ class Queues:
                 {name: value.get("StringValue", "") for name, value in message.get("MessageAttributes", {}).items()},
                 int(message["Attributes"]["ApproximateReceiveCount"]),
                 message["Attributes"].get(GROUP, ""),
+                int(message["Attributes"].get("SentTimestamp", 0)) / 1000,
             )
             for message in answer.get("Messages", ())
         )
@@ -350,16 +354,20 @@ class Queues:
             return False
         if not due_unix_s > time.time():
             return False
-        attributes = delivery.attributes | {"shadowq.unique-key": delivery.message_id}
-        attributes |= {GROUP: delivery.group_id} if delivery.group_id else {}
-        attributes.pop("shadowq.delay-seconds", None)
+        attributes = {name: one for name, one in delivery.attributes.items() if moves.carries(Move.RETRY, name)}
+        attributes |= {"shadowq.unique-key": delivery.message_id} | kept_group(delivery)
         attributes.pop(REDRIVEN, None)
         try:
             self.send(delivery.queue, delivery.body, attributes, due_unix_s)
-            self.managers.call("DeleteMessage", QueueUrl=delivery.queue, ReceiptHandle=delivery.handle)
+            self.managers.call("DeleteMessage", QueueUrl=delivery.queue, ReceiptHandle=f"{delivery.handle}#{RETRIED}")
         except (RefusedError, ThrottledError) as error:  # it comes back after its lease, and must stop no other
             log.error("cannot renew the delay of message %s of %s: %s", delivery.message_id, delivery.queue, error)
         return True
+
+
+def kept_group(delivery: Delivery) -> dict[str, str]:
+    """Return the group for a message that takes the place of this one."""
+    return {GROUP: delivery.group_id} if delivery.group_id and moves.holds(Move.RETRY, Property.GROUP) else {}
 
 
 def narrowed(queue: str, found: Mapping[str, str], regions: str) -> dict[str, str]:

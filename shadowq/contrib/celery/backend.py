@@ -26,6 +26,7 @@ from kombu.utils.functional import retry_over_time
 
 from shadowq.client.backoff import Backoff
 from shadowq.contrib.celery.chords import Header, Run, task_ids
+from shadowq.contrib.celery.reruns import FOLLOWS, RUN, run_of
 from shadowq.contrib.celery.store import Store
 from shadowq.contrib.queues import REGIONS, REGIONS_PROPERTY
 from shadowq.contrib.sqs_client import DEFAULT_REGION, Address, managers_at
@@ -85,13 +86,24 @@ class Backend(KeyValueStoreBackend):
         self._store.put(key, ensure_bytes(value))
 
     def delete(self, key: str) -> None:
-        self._store.put(key, b"")
+        self._store.delete(key)
 
     def store_result(
         self, task_id: str, result: Any, state: str, traceback: str | None = None, request: Any = None, **options: Any
     ) -> Any:
         store = functools.partial(super().store_result, task_id, result, state, traceback, request, **options)
         return store() if request is None else self._patiently(store, request)
+
+    def _store_result(
+        self, task_id: str, result: Any, state: str, traceback: str | None = None, request: Any = None, **_: Any
+    ) -> Any:
+        """As in Celery, a success stays. But a later run replaces it, since two runs may overlap."""
+        entry, run = self._get_task_meta_for(task_id), run_of(request)
+        if entry["status"] != states.SUCCESS or entry.get(RUN, 0) < run:
+            meta = self._get_result_meta(result=result, state=state, traceback=traceback, request=request)
+            meta |= {"task_id": bytes_to_str(task_id)} | ({RUN: run} if run else {})
+            self.set(self.get_key_for_task(task_id), self.encode(meta))
+        return result
 
     def confine(self, regions: str) -> None:
         """Narrows the regions of stored results without waiting for the next one, which meets any error again."""
@@ -137,22 +149,34 @@ class Backend(KeyValueStoreBackend):
             raise ChordError(EXPIRED.format(chord_id))
         run.add(_header_of(result))
 
+    def reopen_chord(self, request: Any) -> None:
+        """The task runs again, so its chord waits for it."""
+        if run := request.group and self._run_of(request.group, request.chord):
+            run.reopen_task(str(request.id))
+
     def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:
         if request.group and request.id:
-            part = ensure_bytes(self.encode({"status": state, "result": self.encode_result(result, state)}))
+            meta = {"status": state, "result": self.encode_result(result, state), RUN: run_of(request)}
+            part = ensure_bytes(self.encode(meta))
             self._patiently(lambda: self._end_chord_task(request, part, state), request)
 
     def _end_chord_task(self, request: Any, part: bytes, state: str) -> None:
         body, task_id = maybe_signature(request.chord, app=self.app), str(request.id)
         run = self._run_of(request.group, body)
-        header = run and run.end_task(task_id, part, has_failed=state in states.PROPAGATE_STATES)
-        parts = {one: self.decode_result(data) for one, data in run.parts(header).items()} if run and header else {}
+        has_failed, is_rerun = state in states.PROPAGATE_STATES, bool(run_of(request))
+        header = run and run.end_task(task_id, part, has_failed=has_failed, is_rerun=is_rerun)
+        stored = run.parts(header) if run and header else {}
+        if not all(stored.values()):  # A task has just begun to run again, and will get here too.
+            return
+        parts = {one: self.decode_result(data) for one, data in stored.items()}
         fails = any(one["status"] in states.PROPAGATE_STATES for one in parts.values())
+        reruns = sum(one.get(RUN, 0) for one in parts.values())
         try:
             if run is None:
                 raise ChordError(EXPIRED.format(request.group))
-            if not (header and run.claim(task_id, fails=fails)):
+            if not (header and run.claim(task_id, fails=fails, reruns=reruns)):
                 return
+            body.set(**{FOLLOWS: request.group} | ({RUN: time.time_ns() // 1_000_000} if reruns else {}))
             _send_body(body, header, parts)
         except ChordError as error:
             log.error("Chord %r raised: %r", request.group, error)
@@ -160,8 +184,8 @@ class Backend(KeyValueStoreBackend):
                 results = body.freeze()
                 results.revoke, body.freeze = lambda: None, lambda: results
             self.chord_error_from_stack(body, error)
-        if run is not None:
-            self._patiently(functools.partial(run.close, fails=fails))  # by itself, or the body would be sent again
+        if run is not None:  # This is retried by itself, or the body would be sent again.
+            self._patiently(functools.partial(run.close, fails=fails, reruns=reruns))
 
     def _patiently(self, call: Callable[[], Any], request: Any = None) -> Any:
         """``request``: the task whose outcome the call stores."""

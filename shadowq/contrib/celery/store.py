@@ -3,13 +3,14 @@
 Model: a *cell* is a message whose deadline has passed, so the queue keeps only its status. The message's
 name is the key, and its first progress is the value. A name means its newest message, so a send overwrites. If the key
 is also the unique key, only the first send counts. A larger value is in *chunks*, cells to which its own cell points.
-Invariants: reads and writes are linearizable. Chunks never change, and are stored first: nobody reads half a value.
+Invariants: reads and writes are linearizable. Chunks are stored first, and never reused: nobody reads half a value.
 """
 
 import base64
 import contextlib
 import hashlib
 import json
+import logging
 import uuid
 from collections.abc import Iterator, Sequence
 from typing import Final
@@ -28,10 +29,14 @@ VALUE_BYTES_MAX: Final = 4 * 1024 * 1024
 LIFETIMES: Final = ("StatusRetentionSeconds", "UniqueSeconds")
 DEFAULT_LIFETIME_S: Final = 86_400
 """Celery's. It does not replace a lifetime that an operator or another process has chosen."""
+NO_HISTORY: Final = {"HistorySeconds": "0"}
+"""A history would keep results that have expired or were forgotten. An operator's own setting stays."""
 LONG_AGO: Final = "2010-01-01T00:00:00Z"
 NOT_SQS: Final = "the answer is not from an SQS endpoint: check the URL's port"
 POINTER: Final = "@"
 """Begins the cell of a value in chunks. Base64 does not have it."""
+
+log = logging.getLogger(__name__)
 
 
 class Store:
@@ -89,16 +94,20 @@ class Store:
             text = f"{POINTER}{write_id} {len(chunks)}"
         self._write([_cell(key, text, unique_key=write_id if overwrite else _name(key))])
 
+    def delete(self, key: str) -> None:
+        """The queue erases the value of a cell that is overwritten."""
+        keys = [key, *_chunks_of(self._read([key])[0])]
+        self._write([_cell(one, "", unique_key=uuid.uuid4().hex) for one in keys])
+
     def claim(self, key: str, value: bytes) -> bool:
         """Stores the value unless the key has one. Returns whether the key now has this value."""
         self.put(key, value, overwrite=False)
         return self.get(key) == value
 
     def _whole(self, cell: str) -> str:
-        if not cell.startswith(POINTER):
+        if not (keys := _chunks_of(cell)):
             return cell
-        write_id, count = cell.removeprefix(POINTER).split()
-        chunks = self._read([f"{write_id} {number}" for number in range(int(count))])
+        chunks = self._read(keys)
         return "".join(chunks) if all(chunks) else ""  # they expire a moment before their pointer
 
     def _read(self, keys: Sequence[str]) -> list[str]:
@@ -131,11 +140,12 @@ class Store:
 
     def _prepare(self, regions: str) -> None:
         wanted = dict.fromkeys(LIFETIMES, str(self._lifetime_s)) | {"OnDeadline": "drop"}
-        names = (*wanted, *INHERITED, "RedrivePolicy")
+        names = (*wanted, *INHERITED, *NO_HISTORY, "RedrivePolicy")
         try:
             found = self._queues.attributes(self._queue, *names)
         except NoSuchQueueError:
-            Queues(self._queues.managers, wanted | ({REGIONS: regions} if regions else {})).create(self._queue)
+            asked = wanted | NO_HISTORY | ({REGIONS: regions} if regions else {})
+            Queues(self._queues.managers, asked).create(self._queue)
             found = self._queues.attributes(self._queue, *names)
         if "RedrivePolicy" not in found:
             del wanted["OnDeadline"]
@@ -148,6 +158,12 @@ class Store:
                 self._queues.change(self._queue, changes)
             except RefusedError as error:
                 raise RefusedError(f"Set its attributes to {changes}, or allow SetQueueAttributes: {error}") from error
+        if not found.keys() >= NO_HISTORY.keys():
+            try:
+                self._queues.change(self._queue, NO_HISTORY)
+            except RefusedError as error:
+                text = "forgotten results stay in the history of %s. Set its attributes to %s: %s"
+                log.warning(text, self._queue, NO_HISTORY, error)
         if regions:  # for the case that the queue is deleted
             self._regions = (found | wanted)[REGIONS]
         self.kept_s, self._prepared = int(wanted[LIFETIMES[0]]), True
@@ -160,6 +176,11 @@ class Store:
             raise OperationalError(str(error)) from error
         except RefusedError as error:
             raise ImproperlyConfigured(f"The result backend cannot use the queue {self._queue}: {error}") from error
+
+
+def _chunks_of(cell: str) -> list[str]:
+    write_id, count = cell.removeprefix(POINTER).split() if cell.startswith(POINTER) else ("", "0")
+    return [f"{write_id} {number}" for number in range(int(count))]
 
 
 def _name(key: str) -> str:

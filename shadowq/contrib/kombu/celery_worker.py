@@ -21,8 +21,8 @@ from importlib import import_module
 from typing import Any, Final, NamedTuple
 
 from billiard.pool import ApplyResult  # type: ignore[import-untyped]
-from celery import signals
-from celery.app.task import Task
+from celery import signals, states
+from celery.app.task import Context, Task
 from celery.backends.rpc import RPCBackend
 from celery.concurrency import prefork
 from celery.exceptions import Ignore, NotRegistered, Reject, Retry, TaskRevokedError, WorkerLostError
@@ -31,14 +31,18 @@ from celery.worker.consumer import Consumer
 from celery.worker.request import ExceptionInfo, ExceptionWithTraceback
 
 from shadowq.contrib import relay_sender
+from shadowq.contrib.celery import reruns
+from shadowq.contrib.celery.backend import Backend
+from shadowq.contrib.celery.reruns import FOLLOWS, RUN
 from shadowq.contrib.kombu.channel import Channel
 from shadowq.contrib.kombu.session import Session
-from shadowq.contrib.queues import PROGRESS, REGIONS_PROPERTY, Delivery, Failure, Queues
+from shadowq.contrib.queues import PROGRESS, REGIONS_PROPERTY, Delivery, Failure, Queues, kept_group
 from shadowq.outbox import rows, transactions
 from shadowq.outbox.relay import relaying
 from shadowq.protocol.dead_letter_queues import RECEIVES_MAX
 from shadowq.protocol.errors import ConfigError, ShadowQError
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
+from shadowq.protocol.reruns import RERUN
 from shadowq.protocol.tasks import REDRIVEN, RETRIED, REVOKED
 
 BEGUN: Final = "begun:"
@@ -50,6 +54,8 @@ CRASHES_MAX: Final = 5
 """A task with late acknowledgements may crash this often. Any other task begins only once."""
 TO_SAVE: Final = "shadowq_beginning"
 """A property that is never sent. It takes a _Beginning to the pool."""
+KEPT: Final = "shadowq_kept"
+"""This property is never sent either. It has the options that a retry keeps, beyond those that Celery copies."""
 QUICK_S: Final = 0.05
 CREDIT_S_MAX: Final = 1.0
 """A task gains credit while its runs follow each other within QUICK_S, and loses it otherwise. With half of this, it
@@ -57,6 +63,7 @@ does not wait until its beginning is saved: a round trip before each run would u
 
 log = logging.getLogger(__name__)
 _parse_progress = re.compile(BEGUN + r"(\d+)(?: (\d+) (\d+))?").fullmatch
+_is_number = re.compile(r"[0-9]{1,18}").fullmatch
 _CeleryRequest: Any = object
 """Stands for the Request class that Celery has made for a task."""
 
@@ -82,15 +89,22 @@ _relays = contextlib.ExitStack()
 
 class _OwningRequest(_CeleryRequest):
     _beginning: _Beginning | None = None
-    _has_expired = _has_recovered = _is_stranded = False
+    _has_expired = _has_recovered = _is_prepared = _is_stranded = False
 
     def __init__(self, message: Any, *arguments: Any, **options: Any) -> None:
         super().__init__(message, *arguments, **options)
         self._channel: Channel = message.channel
         self._delivery: Delivery = self._channel.qos.unacknowledged[message.delivery_tag]
         self._leases = self._channel.session.leases
+        properties = self.request_dict["properties"]
         if regions := self._channel.session.queues.regions.get(self._delivery.queue):
-            self.request_dict["properties"][REGIONS_PROPERTY] = regions
+            properties[REGIONS_PROPERTY] = regions
+        self._run = _number(properties.get(RUN))
+        if marked := _number(self._delivery.attributes.get(RERUN)):  # A worker's clock may be ahead of the manager's.
+            self._run = max(marked, self._run + 1)
+        properties[RUN] = self._run
+        kept = kept_group(self._delivery) | {RUN: self._run, FOLLOWS: properties.get(FOLLOWS)}
+        properties[KEPT] = {name: value for name, value in kept.items() if value}
         self._crashes = self._waits = 0
         self._has_waited = False
         if progress := _parse_progress(self._delivery.attributes.get(PROGRESS, "")):
@@ -102,15 +116,53 @@ class _OwningRequest(_CeleryRequest):
         if self._crashes >= (CRASHES_MAX if is_late else 1) and not self.revoked():
             (self._give_up if self._has_waited else self._wait_for_its_worker)()
             raise TaskRevokedError(self.id)  # Celery then frees the task's place in the pool
-        if REDRIVEN in delivery.attributes and self._success_was_stored():  # Its worker was only cut off.
-            self._leave()
-            raise TaskRevokedError(self.id)
-        is_first, prefetch = delivery.receive_count == 1, self._channel.qos.prefetch_count
+        is_first, prefetch = delivery.receive_count == 1 and not self._run, self._channel.qos.prefetch_count
         if not (is_first and is_late):
             may_skip = is_first and self._channel.session.options.read_ahead and prefetch >= BATCH_MESSAGES_MAX
             arguments = delivery.queue, delivery.handle, f"{BEGUN}{self._crashes + 1}", self._leases.lease_s
             self._beginning = self.request_dict["properties"][TO_SAVE] = _Beginning(arguments, may_skip)
         return super().execute_using_pool(pool, **options)
+
+    def revoked(self) -> bool:
+        """Celery asks this before it passes a task to the pool, and may store a result. So old ones must go first."""
+        if not self._is_prepared and (self._run or REDRIVEN in self._delivery.attributes):
+            self._is_prepared = True
+            if not self._may_run_again():
+                self._leave()
+                self._already_revoked = True
+        return bool(super().revoked())
+
+    def _may_run_again(self) -> bool:
+        """Prepare the run of a task that has come back. If the backend fails, the task waits in its queue."""
+        backend = self.task.backend
+        try:
+            entry = reruns.stored(backend, self.id)
+            if reruns.is_revoked(entry):
+                state.revoked.add(self.id)
+            elif self._run and PROGRESS not in self._delivery.attributes and entry.get(RUN, 0) < self._run:
+                self._forget_earlier_runs(backend, entry)
+        except Exception as error:  # Each backend has errors of its own.
+            if self.ignore_result:  # Its worker needs no access to results.
+                return True
+            log.error("task %s waits, since its earlier result cannot be read or removed: %r", self.id, error)
+            self._leases.give_back(self._delivery, self._leases.lease_s)
+            return False
+        # The success of a redriven first run is its own, from a worker that was only cut off.
+        return bool(self._run or entry["status"] != states.SUCCESS)
+
+    def _forget_earlier_runs(self, backend: Any, entry: dict[str, Any]) -> None:
+        """The tasks that follow run again too. So their callers wait for them, and learn if this one fails."""
+        request = self._context
+        followers = [*(request.chain or ()), *(request.callbacks or ())]
+        if request.chord and isinstance(backend, Backend):
+            backend.reopen_chord(request)
+            followers.append(request.chord)
+        if RERUN in self._delivery.attributes:
+            for one in reruns.ids_in(followers):
+                reruns.forget_earlier(backend, one, reruns.stored(backend, one), self._run)
+        reruns.forget_earlier(backend, self.id, entry, self._run)
+        state.successful_requests.discard(self.id)  # These two lines are for worker_deduplicate_successful_tasks.
+        self.delivery_info["redelivered"] = False
 
     def on_accepted(self, pid: int, time_accepted: float) -> None:
         self._own()
@@ -208,6 +260,26 @@ class _OwningRequest(_CeleryRequest):
             raise WorkerLostError("Its worker was lost while the task ran.")
         except WorkerLostError:
             self.on_failure(ExceptionInfo())
+
+
+def _number(value: object) -> int:
+    return int(text) if _is_number(text := str(value)) else 0
+
+
+def _mark_followers(task: Any, **_: object) -> None:
+    if KEPT in (task.request.properties or {}):
+        reruns.mark_followers(task.request)
+
+
+def _retry_options(request: Any, celerys: Callable[[Any], dict[str, Any]] = Context.as_execution_options) -> Any:
+    return celerys(request) | (request.properties or {}).get(KEPT, {})
+
+
+def _replace(task: Any, sig: Any, replace: Callable[[Any, Any], Any] = Task.replace) -> Any:
+    """A replacement stays in the task's message group, unless it has its own."""
+    if (kept := (task.request.properties or {}).get(KEPT)) is not None:
+        sig.options.update(kept | sig.options | {FOLLOWS: task.request.id} | reruns.inherited(task.request))
+    return replace(task, sig)
 
 
 def _save_beginning(task: Any, **_: object) -> None:
@@ -328,7 +400,9 @@ def install() -> None:
     if "CELERY_WORKER_REVOKE_EXPIRES" not in os.environ:  # A task may wait for longer than Celery's three hours.
         state.revoked.expires = 0
     signals.task_prerun.connect(_save_beginning)
+    signals.task_prerun.connect(_mark_followers)
     signals.worker_ready.connect(_start_relays)
     signals.worker_shutdown.connect(_stop_relays)
-    Task.retry, Task.replace = _bypassing_outbox(Task.retry), _bypassing_outbox(Task.replace)
+    Task.retry, Task.replace = _bypassing_outbox(Task.retry), _bypassing_outbox(_replace)
+    Context.as_execution_options = _retry_options
     RPCBackend.store_result = _bypassing_outbox(RPCBackend.store_result)  # or a state could arrive after the result

@@ -35,12 +35,19 @@ def attributes_of(envelope: Envelope, *, zero_first: bool) -> dict[str, object]:
 
 def due_unix_s(envelope: Envelope) -> float:
     """A task's ETA, or 0. A time without a zone is left to the worker, which knows the application's zone."""
-    with contextlib.suppress(KeyError, TypeError, ValueError):
-        eta = datetime.fromisoformat(envelope["headers"]["eta"])
-        if eta.tzinfo and "task" in envelope["headers"]:
-            return eta.timestamp()
+    if eta_s := _unix_s(envelope, "eta"):
+        return eta_s
     delay_s = envelope["properties"].get("DelaySeconds")  # as with kombu's transport for SQS
     return time.time() + float(delay_s) if delay_s else 0
+
+
+def _unix_s(envelope: Envelope, header: str) -> float:
+    """Return 0 unless the envelope is a task's, and this header has a time with its zone."""
+    with contextlib.suppress(KeyError, TypeError, ValueError):
+        moment = datetime.fromisoformat(envelope["headers"][header])
+        if moment.tzinfo and "task" in envelope["headers"]:
+            return moment.timestamp()
+    return 0
 
 
 def envelope_of(delivery: Delivery) -> Envelope:
@@ -48,7 +55,8 @@ def envelope_of(delivery: Delivery) -> Envelope:
     envelope: Envelope = json.loads(delivery.body)
     envelope["properties"]["delivery_tag"] = _tag(delivery)
     envelope["properties"]["delivery_info"]["redelivered"] = delivery.receive_count > 1
-    if REDRIVEN in delivery.attributes and "task" in envelope["headers"]:  # a redrive lifts every deadline
+    is_redriven_task = REDRIVEN in delivery.attributes and "task" in envelope["headers"]
+    if is_redriven_task and _unix_s(envelope, "expires") <= delivery.arrived_unix_s:  # It could never run otherwise.
         envelope["headers"]["expires"] = None
     return envelope
 

@@ -73,6 +73,22 @@ def collect(results):
     return results
 
 
+@app.task(name="release")
+def release(before=""):
+    """It adds the name of its worker, which stands for a release. That of the name "broken" fails."""
+    journal.note("release")
+    if os.environ["WORKER"] == "broken" and not os.path.exists(os.path.join(os.environ["JOURNAL"], "mended")):
+        raise KeyError("key")
+    return before + os.environ["WORKER"]
+
+
+@app.task(name="later", bind=True)
+def later(self, how):
+    if how == "retry":
+        raise self.retry(countdown=3_600)
+    return self.replace(add.s(1, 2).set(countdown=3_600))
+
+
 @app.task(name="misbehave", bind=True)
 def misbehave(self, how):
     """It succeeds once the file "mended" exists."""

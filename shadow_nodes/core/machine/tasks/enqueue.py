@@ -12,7 +12,7 @@ from shadow_nodes.core.machine import log_versions
 from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.machine.backlog.message import FRESH, Message
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.tasks import dependencies, priority_order, retention
+from shadow_nodes.core.machine.tasks import dependencies, names, priority_order, retention
 from shadow_nodes.core.machine.tasks.task_index import Task
 from shadowq.protocol.commands import Content
 from shadowq.protocol.ids import message_id
@@ -166,7 +166,7 @@ def _apply_options(state: State, task: Task, options: TaskOptions) -> None:
     if options.expires_unix_ms:
         task.expires_ms = max(options.expires_unix_ms - state.unix_offset_ms, 1)
     if options.name:
-        index.names.put((task.group_id, options.name), task.id)
+        names.take(state, task)
     if options.first_progress:
         index.progress.put(task.key, options.first_progress)
     if options.unique_key:

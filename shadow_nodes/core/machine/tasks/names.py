@@ -5,11 +5,16 @@ Invariants: after a send, its name never refers to an earlier, different task. A
 
 from itertools import takewhile
 
+from msgspec.structs import replace
+
 from shadow_nodes.core.machine import log_versions
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import status
+from shadow_nodes.core.machine.tasks.task_index import Task
+from shadowq.protocol import versions
 from shadowq.protocol.commands import Content
 from shadowq.protocol.ids import message_id
+from shadowq.protocol.tasks import Phase
 
 ALIASES_PER_TASK_MAX = 100
 """All of them are forgotten in one step. A further name is unknown."""
@@ -34,6 +39,26 @@ def add_alias(state: State, name: str, group_id: str, original: tuple[int, int, 
             return
         index.aliases.put((original_id, name), True)
     index.names.put((group_id, name), original_id)
+
+
+def take(state: State, task: Task) -> None:
+    """Give the task its name. One that arrives after its deadline only stores a value, as Celery's results do.
+
+    Such a value erases the one that it replaces, unless the name is also a unique key and so may return to that one.
+    """
+    index, scoped = state.index, (task.group_id, task.name)
+    if state.version >= versions.ERASED_VALUES and _is_value(task) and index.unique.get(scoped) is None:
+        former = status.look_up(state, task.name, task.group_id)
+        if isinstance(former, Task):
+            if _is_value(former):
+                index.progress.pop(former.key)
+        elif former is not None and former.phase is Phase.EXPIRED and not former.receives:
+            index.ended.put(former.message_id, (index.ended[former.message_id][0], replace(former, progress="")))
+    index.names.put(scoped, task.id)
+
+
+def _is_value(task: Task) -> bool:
+    return 0 < task.expires_ms <= task.sent_ms
 
 
 def forget(state: State, task_id: str, group_id: str, own_name: str) -> None:
