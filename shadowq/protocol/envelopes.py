@@ -23,7 +23,25 @@ class _Envelope(msgspec.Struct):
     attributes: dict[str, _Attribute] = msgspec.field(default_factory=dict, name="MessageAttributes")
 
 
+class _Attempt(msgspec.Struct):
+    id: str
+    retries: int
+
+
+class _Task(msgspec.Struct):
+    headers: _Attempt
+
+
 _decode = msgspec.json.Decoder(_Envelope).decode
+
+
+def celery_attempt(content: Content) -> tuple[str, int] | None:
+    """Return the id and the retries of a task of Celery's own SQS transport. Each retry is a new message."""
+    with suppress(ValueError, RecursionError):
+        if content.body.startswith(_IN_BASE64):
+            headers = msgspec.json.decode(b64decode(content.body), type=_Task).headers
+            return headers.id, headers.retries
+    return None
 
 
 def opened(content: Content) -> Content:

@@ -30,6 +30,7 @@ from distribution_manager.admin.operation_log.selection import (
 )
 from shadowq.protocol import moves, reruns
 from shadowq.protocol.commands import Accept, Content, OutboxMessage, Sent, Settings, ShardKey, Undo
+from shadowq.protocol.envelopes import celery_attempt
 from shadowq.protocol.history import NO_IDENTITY, Fate, Identity, contents_in
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.log_pages import Given
@@ -38,7 +39,7 @@ from shadowq.protocol.tasks import ANY_SHARD_KEY_PREFIX, EXCLUSIVE_KEY_PREFIX, N
 from shadowq.text.tables import counted
 
 REMEMBERED_MAX = 2_000_000
-"""An undo remembers so many of each kind: groups, names, unique keys, dependencies, and messages that were moved."""
+"""An undo remembers so many of each kind: groups, names, unique keys, dependencies, and moved or retried tasks."""
 DEPENDENTS_NAMED_MAX, EXAMPLES_MAX = 20, 3
 
 InShard = tuple[ShardKey, int]
@@ -98,16 +99,26 @@ class Relations:
         self.last_moves: dict[Identity, tuple[int, InShard]] = {}
         """For each send that a replay, copy, move or redrive has brought: when and as which message it last did."""
         self._first_ids: dict[Identity, Identity] = {}
+        self._retries: dict[str, int] = {}
 
     def send_of(self, arrival: Arrival) -> Identity:
         return self._first_ids.get(arrival.identity, arrival.identity)
+
+    def was_retried(self, content: Content) -> bool:
+        """ShadowQ's own transport says so when it deletes the message, but Celery's transport for SQS does not."""
+        attempt = celery_attempt(content) if self._retries else None
+        return attempt is not None and attempt[1] < self._retries.get(attempt[0], 0)
 
     def read(self, shard: ShardKey, logged: LoggedEntry) -> None:
         for outcome in logged.outcomes.values():
             for key, _, _ in outcome.messages if isinstance(outcome, Given) else ():
                 self.delivered[shard][key] = True
         commands = [one.command for one in logged.entry.operations]
-        tasks = [(one.group_id, one.task) for command in commands for one in contents_in(command) if one.task]
+        contents = [one for command in commands for one in contents_in(command)]
+        for task_id, retries in filter(None, map(celery_attempt, contents)):
+            if retries > self._retries.get(task_id, 0):
+                self._retries[task_id] = retries
+        tasks = [(one.group_id, one.task) for one in contents if one.task]
         self.references.update(hash((group, name)) for group, options in tasks for name in options.after)
         if any(options.name for _, options in tasks):
             self.references.update(hash((group, original)) for group, _, original in _aliases(logged))
@@ -119,7 +130,7 @@ class Relations:
                     self._first_ids[arrival.identity] = first_id
                 move = logged.entry.unix_ms, (shard, arrival.key)
                 self.last_moves[first_id] = max(move, self.last_moves.get(first_id, move))
-        _check_size(self.references, self.undone_groups, self.last_moves)
+        _check_size(self.references, self.undone_groups, self.last_moves, self._retries)
 
 
 class _Standing(enum.Enum):
@@ -234,6 +245,7 @@ class Survey:
         elif (
             self.returned.of(shard)[key]
             or send in self._waiting_sends
+            or self.relations.was_retried(arrival.content)
             or (last_move and last_move > (arrived_ms, (shard, key)))
         ):
             counts.returned += is_chosen

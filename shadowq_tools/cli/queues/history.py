@@ -35,7 +35,7 @@ RESULTS_GO: Final = "The statuses and results of finished tasks go too."
 LEFT_OUT: Final = {
     "waiting": "that are still in the queue (--waiting takes them too)",
     "cancelled": "that were cancelled",
-    "returned": "deletions of messages that were put back before (--again takes those that were deleted once more)",
+    "returned": "deletions of messages that were put back before, replayed or retried (--again repeats an undo)",
     "operator_deletes": "that an operator deleted (--operator-deletes takes them too)",
     "expired": "that would not run, since their deadline has passed (--without deadline takes them too)",
     "blocked": "that would not run, since a dependency has failed (--without dependencies takes them too)",

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+from base64 import b64encode
 from types import SimpleNamespace
 
 import pytest
@@ -464,6 +466,15 @@ async def test_a_send_that_a_replay_has_brought_again_comes_back_once(create, is
     until_ms = queue.now
     queue.consume(second == "handled")
     assert [(await queue.undo(until_ms=until_ms)).messages for _ in range(2)] == [count, 0]
+
+
+async def test_a_task_that_celery_has_retried_through_its_sqs_transport_comes_back_once(create):
+    def task(name, retries):
+        return b64encode(json.dumps({"body": "", "headers": {"id": name, "retries": retries}}).encode()).decode()
+
+    queue = await swallowed(create, [task("a", 0), task("b", 0), task("a", 1), task("c", 0)], [task("c", 1)], {})
+    assert (await queue.undo()).returned == 2
+    assert queue.consume() == [task("c", 1), task("b", 0), task("a", 1)]
 
 
 async def test_the_count_has_a_batch_whose_answer_was_lost_but_none_of_another_operator(create, single_batches):
