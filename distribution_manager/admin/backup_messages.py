@@ -72,7 +72,8 @@ class Mark(msgspec.Struct, frozen=True):
     """The shard's log has all acknowledged operations up to ``seq``. ``nodes`` have that entry, the nearest first.
 
     ``last``: that entry, if the log of one of them ends with it. The entries up to ``ended_seq`` have left the queue's
-    history. Those up to ``aging_seq`` have left it, or have spent half of their time there.
+    history. Those up to ``aging_seq`` have left it, or have spent half of their time there. ``erased_seq``: the entry
+    that has last erased the history, or 0.
     """
 
     unix_ms: int
@@ -83,6 +84,7 @@ class Mark(msgspec.Struct, frozen=True):
     last: Position = LOG_START
     ended_seq: int = 0
     aging_seq: int = 0
+    erased_seq: int = 0
 
 
 class LoadAnswer(msgspec.Struct, frozen=True):

@@ -120,23 +120,25 @@ class ReplicaRoutes:
         return web.Response(body=encode(page), content_type="application/msgpack")
 
     async def _history_starts(self, request: web.Request) -> web.Response:
-        """For backups: two seqs for each of ``shards`` that can be read. See Mark in the manager's backup_messages."""
-        found: dict[ShardKey, tuple[int, int] | None] = {}
+        """For backups: three seqs for each of ``shards`` that can be read. See Mark in backup_messages.py."""
+        found: dict[ShardKey, tuple[int, int, int] | None] = {}
         async for shard in one_by_one(request.query.get("shards", "").split(",")):
             if (replica := self._driver.core.replicas.get(shard)) and replica.has_machine and not replica.installing:
                 with suppress(DamagedError):
                     found[shard] = self._driver.query(self._starts_of, replica)
         return web.Response(body=encode({shard: seqs for shard, seqs in found.items() if seqs}))
 
-    def _starts_of(self, replica: Replica) -> tuple[int, int]:
-        """Return the last seq before the history, and the last one before the newer half of its period."""
+    def _starts_of(self, replica: Replica) -> tuple[int, int, int] | None:
+        """Return the last seq before the history, that before the newer half of its period, and the erasure's."""
+        if replica.machine.is_erasing:  # A backup waits, since the rows still have erased statuses.
+            return None
         period_ms, now_ms = history.period_ms(replica, self._driver.core.config.history_ms), self._driver.now().clock_ms
         least_seq = history.erased_seq(replica) if period_ms else replica.committed.seq
 
         def before(age_ms: int) -> int:
             return max(least_seq, replica.retained.seq_before(now_ms - age_ms, replica.durable_seq))
 
-        return before(period_ms), before(period_ms // 2)
+        return before(period_ms), before(period_ms // 2), history.erased_seq(replica)
 
     async def _snapshot(self, request: web.Request) -> web.StreamResponse:
         shard = self._shard(request)

@@ -7,7 +7,6 @@ is written to a place that is not known to be in one of them, unless the operato
 """
 
 import secrets
-from collections.abc import Iterable
 from contextlib import suppress
 from itertools import batched, compress
 
@@ -46,6 +45,20 @@ def read_catalog(admin: AdminClient, *, survivors: bool = False) -> Catalog:
     if catalog.version > versions.NEWEST:
         raise BackupError(f"the cluster is at version {catalog.version}: use the shadowq of the managers' release")
     return catalog
+
+
+def read_marks(admin: AdminClient, work: Work, text: str, shards: list[ShardKey]) -> dict[ShardKey, Mark]:
+    """Return those that are quickly found. Raises ClusterError if no manager answers."""
+
+    def read(page: tuple[ShardKey, ...]) -> dict[ShardKey, Mark]:
+        work.advance(1)
+        with suppress(ClusterError):
+            return decode(admin.call(routes.BACKUP_MARKS({"shards": ",".join(page)})), dict[ShardKey, Mark])
+        admin.call(routes.HEALTH())
+        return {}
+
+    pages = list(batched(shards, MARKS_MAX, strict=False))
+    return {shard: mark for found in work.each(text, len(pages), pages, read) for shard, mark in found.items()}
 
 
 def create(
@@ -205,8 +218,7 @@ class _Backup:
             for shard in queue.shard_keys
         }
         served = [] if self._survivors else [shard for shard, one in self._copiers.items() if not one.failure]
-        pages = list(batched(served, MARKS_MAX, strict=False))
-        marks = {shard: mark for page in self._work.each(text, len(pages), pages, self._marks) for shard, mark in page}
+        marks = read_marks(self._admin, self._work, text, served)
 
         def is_left(copier: ShardCopier) -> bool:
             mark = marks.get(copier.shard)
@@ -215,15 +227,6 @@ class _Backup:
         copiers = self._copiers.values()
         left = list(compress(copiers, self._work.each(text, len(copiers), copiers, is_left, always)))
         self._work.each(text, len(left), left, ShardCopier.catch_up)
-
-    def _marks(self, shards: tuple[ShardKey, ...]) -> Iterable[tuple[ShardKey, Mark]]:
-        """Those that are quickly found. The other shards ask for their own, and deal with failures."""
-        self._work.advance(1)
-        request = routes.BACKUP_MARKS({"shards": ",".join(shards)})
-        with suppress(ClusterError):
-            return decode(self._admin.call(request), dict[ShardKey, Mark]).items()
-        self._admin.call(routes.HEALTH())  # without a manager, the backup ends here
-        return ()
 
     def _kept(self, shard: ShardKey) -> ShardCopy | None:
         """The former backup's copy, if none of its objects is missing."""

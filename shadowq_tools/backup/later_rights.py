@@ -21,6 +21,7 @@ from distribution_manager.core.queue_config.queue_attributes import (
     ALLOWED_EXPORTS,
     TAGS,
     asked_encryption,
+    dead_letter_queue,
     region_names,
 )
 from distribution_manager.core.queue_config.regions import exports_to
@@ -30,10 +31,11 @@ from distribution_manager.core.queue_config.task_attributes import COPY_TO, subs
 from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
 from shadowq.protocol.limits import HISTORY_SECONDS_DEFAULT
 from shadowq.protocol.topics import is_topic
-from shadowq_tools.backup.new_records import PLACEMENT, changed, copying_to, dead_letter_queue
+from shadowq_tools.backup.new_records import PLACEMENT, changed, copying_to
 
 _ENCRYPTION = ("SqsManagedSseEnabled", "KmsMasterKeyId", "KmsDataKeyReusePeriodSeconds")
 _DEAD_LETTERS = ("RedrivePolicy", "OnDeadline", "OnFailedDependency", ON_FULL)
+_REDRIVE_ALLOW = "RedriveAllowPolicy"
 _EVERYTHING = ("*", "sqs:*", "sns:*")
 
 Statement = dict[str, Any]
@@ -66,6 +68,7 @@ def restricted(queue: QueueMetadata, namesakes: Iterable[QueueMetadata]) -> Queu
             changes |= _sends(queue, later)
             queue = replace(queue, closed_to=tuple(dict.fromkeys((*queue.closed_to, *later.closed_to))))
         queue = changed(queue, {name: text for name, text in changes.items() if text != queue.attributes.get(name, "")})
+        queue = replace(queue, sources=_sources(queue, later))
         if "aws:resourcetag/" in queue.attributes.get("Policy", "").lower():
             settings = {key: text for key, text in queue.tags.items() if key in TAGS}
             queue = replace(queue, tags=settings | {key: text for key, text in later.tags.items() if key not in TAGS})
@@ -140,11 +143,19 @@ def _access(queue: QueueMetadata, later: QueueMetadata) -> dict[str, str]:
     old, new = queue.attributes, later.attributes
     return {
         "Policy": _common_policy(old.get("Policy", ""), new.get("Policy", ""), is_topic(queue.name)),
-        "RedriveAllowPolicy": _common_sources(old.get("RedriveAllowPolicy", ""), new.get("RedriveAllowPolicy", "")),
+        _REDRIVE_ALLOW: _common_redrive_sources(old.get(_REDRIVE_ALLOW, ""), new.get(_REDRIVE_ALLOW, "")),
     }
 
 
-def _common_sources(former: str, later: str) -> str:
+def _sources(queue: QueueMetadata, later: QueueMetadata) -> tuple[QueueMetadata, ...]:
+    """Each source that either record inherits from binds the queue with all its Denies: see protection.py."""
+    copies = {one.queue_id: one for one in queue.sources}
+    for new in later.sources:
+        copies[new.queue_id] = changed(new, _access(copies.get(new.queue_id, new), new))
+    return tuple(copies[one] for one in sorted(copies))
+
+
+def _common_redrive_sources(former: str, later: str) -> str:
     old, new = ({"redrivePermission": "allowAll"} | msgspec.json.decode(text or "{}") for text in (former, later))
     if old == new or new["redrivePermission"] == "allowAll":
         return former

@@ -37,6 +37,7 @@ class ShardCopy(msgspec.Struct, frozen=True):
     """``cut_seq``: a restore of this backup ends with that entry. ``messages``: about how many it then has.
 
     ``copied_ms``: when its owner was last asked. ``in_step``: it is a part of the backup's consistent cut.
+    ``erased_seq``: see Mark.
     """
 
     snapshots: list[Snapshot]
@@ -46,6 +47,7 @@ class ShardCopy(msgspec.Struct, frozen=True):
     messages: int = 0
     copied_ms: int = 0
     in_step: bool = False
+    erased_seq: int = 0
 
     def pieces(self, after_seq: int, up_to_seq: int) -> list[LogPiece]:
         """Those that have one of these entries."""

@@ -19,7 +19,7 @@ from distribution_manager.core.queue_config.queue_attributes import (
     PREFERRED_PRIMARY_REGION,
     SHADOW_FACTOR,
     TAGS,
-    redrive_policy,
+    dead_letter_queue,
 )
 from distribution_manager.core.queue_config.regions import exports_to
 from distribution_manager.core.queue_config.schedule_attributes import PAUSED_SCHEDULES, schedules_of
@@ -55,11 +55,6 @@ def renamed(queue: QueueMetadata, names: Mapping[str, str]) -> QueueMetadata:
     changes |= copying_to(replace(one, queue=names[one.queue]) for one in subscribers if one.queue in names)
     closed_to = tuple(names.get(one, one) for one in queue.closed_to)
     return replace(changed(queue, changes), name=names[queue.name], closed_to=closed_to)
-
-
-def dead_letter_queue(queue: QueueMetadata) -> str:
-    policy = redrive_policy(queue.attributes.get("RedrivePolicy", ""))
-    return "" if policy is None else policy[0]
 
 
 def copying_to(subscribers: Iterable[Subscriber]) -> dict[str, str]:

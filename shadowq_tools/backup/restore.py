@@ -23,6 +23,7 @@ from distribution_manager.admin.backup_messages import (
 )
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.metadata.revocations import Credential
+from distribution_manager.core.queue_config.queue_attributes import dead_letter_queue
 from distribution_manager.core.queue_config.regions import forbidden_regions, leaves_regions
 from distribution_manager.core.queue_config.task_attributes import COPY_TO, subscribers_of
 from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
@@ -32,17 +33,17 @@ from shadowq.admin.backup import BackupRecord, CheckQuery
 from shadowq.admin.route import Request
 from shadowq.client.admin import TIMEOUT_S, AdminClient
 from shadowq.protocol import versions
-from shadowq.protocol.commands import Entry, Operation, Restore, Session, ShardKey, encode
+from shadowq.protocol.commands import Command, Entry, EraseHistory, Operation, Restore, Session, ShardKey, encode
 from shadowq.protocol.copies import STEP_SECONDS_MAX, ApplyEntries, InstallRows, LogEntry, RestoreStep, StageRows
 from shadowq.protocol.errors import ShadowQError
 from shadowq.protocol.ids import SESSION_BITS
 from shadowq.protocol.moves import Move, Property, holds, refuse
 from shadowq_tools.backup import succession
 from shadowq_tools.backup.check_and_prune import damaged_chunks
-from shadowq_tools.backup.create import read_catalog
+from shadowq_tools.backup.create import read_catalog, read_marks
 from shadowq_tools.backup.errors import BackupError, DamagedError
 from shadowq_tools.backup.later_rights import confined, restricted
-from shadowq_tools.backup.new_records import dead_letter_queue, placed_anywhere, renamed
+from shadowq_tools.backup.new_records import placed_anywhere, renamed
 from shadowq_tools.backup.repository import Repository
 from shadowq_tools.backup.restore_plan import Plan, ShardPlan, Wish, make_plan
 from shadowq_tools.backup.work import Work, always
@@ -58,7 +59,7 @@ class Restored(NamedTuple):
     """``queues``: the number of messages of each, by its new name. ``done_before``: by an earlier command.
 
     ``revoked``: the access keys and operators that are left out. ``owns_place``: the cluster may back up there.
-    ``restricted``: by a queue's new name, the attributes that differ from the backup's because of later records.
+    ``restricted``: by a queue's new name, what follows later changes: attributes, "sources" and "history".
     """
 
     plan: Plan
@@ -105,6 +106,7 @@ class _Restorer:
         origins = {queue.name: queue.restored_from for queue in catalog.queues}
         self._saved = {one.name: one for one in plan.queues if origins.get(plan.names[one.name]) != self._origin(one)}
         self._left = self._as_allowed_now()
+        self._erased = self._erased_since() if holds(Move.RESTORE, Property.PROTECTION, wish.without) else set()
         self._ids = {queue.queue_id: f"{secrets.randbits(SESSION_BITS):016x}" for queue in self._left}
         self._chunks = [one for queue in self._left for shard in queue.shard_keys for one in plan.shards[shard].chunks]
         self._credentials: dict[str, Credential] = {}
@@ -131,6 +133,15 @@ class _Restorer:
         if holds(Move.RESTORE, Property.PROTECTION, self._wish.without):
             queues = [restricted(one, whole[one.name]) for one in queues]
         return queues
+
+    def _erased_since(self) -> set[ShardKey]:
+        """Return the shards whose history was erased later. The restore must not make it readable again."""
+        ends = {shard: self._plan.shards[shard].end_seq for queue in self._left for shard in queue.shard_keys}
+        live = [shard for queue in self._catalog.queues for shard in queue.shard_keys if shard in ends]
+        seqs = [(shard, one.erased_seq) for shard, one in read_marks(self._admin, self._work, "asking", live).items()]
+        for backup in self._plan.manifest, *self._plan.later:
+            seqs += [(shard, copy.erased_seq) for shard, copy in backup.shards.items()]
+        return {shard for shard, seq in seqs if seq > ends.get(shard, seq)}
 
     def _origin(self, queue: QueueMetadata) -> str:
         return f"{self._plan.cut}/{queue.queue_id}"
@@ -173,7 +184,9 @@ class _Restorer:
 
     def _changes(self, queue: QueueMetadata) -> list[str]:
         before, after = (self._record(one).attributes for one in (self._saved[queue.name], queue))
-        return sorted({name for name, _ in before.items() ^ after.items()})
+        changes = sorted({name for name, _ in before.items() ^ after.items()})
+        changes += [] if queue.sources == self._saved[queue.name].sources else ["sources"]
+        return changes + ([] if self._erased.isdisjoint(queue.shard_keys) else ["history"])
 
     def _reserve(self, query: CheckQuery) -> None:
         def reserve(queue: QueueMetadata) -> None:
@@ -265,7 +278,7 @@ class _Restorer:
             command = Restore(origin, plan.cut, own | targets, "" if new.name == queue.name else new.name)
             if self._catalog.version >= versions.WHOLE_MOVES:
                 command = replace(command, age_ms=max(0, answer.unix_ms - _resumed_unix_ms(answer, plan.unix_ms)))
-            entry = restore_entry(answer, command, plan.unix_ms)
+            entry = restore_entry(answer, command, plan.unix_ms, *[EraseHistory()] * (origin in self._erased))
             count += self._step(new.name, shard, ApplyEntries([entry])).loaded.messages
         now_ms = answers[-1].unix_ms
         linked = set(targets_in(queue.attributes))
@@ -298,11 +311,11 @@ def _resumed_unix_ms(answer: LoadAnswer, then_ms: int) -> int:
     return max(answer.loaded.now_ms + answer.loaded.unix_offset_ms, then_ms)
 
 
-def restore_entry(answer: LoadAnswer, command: Restore, then_ms: int) -> LogEntry:
+def restore_entry(answer: LoadAnswer, command: Restore, then_ms: int, *further: Command) -> LogEntry:
     """The last entry of a restored log, in an epoch of its own. For the shard, no time has passed since ``then_ms``."""
     loaded, attempt = answer.loaded, secrets.randbits(SESSION_BITS)
     epoch, seq = loaded.position.epoch + 1, loaded.position.seq + 1
     now_ms = _resumed_unix_ms(answer, then_ms) - loaded.unix_offset_ms if loaded.position.seq else answer.unix_ms
-    operations = [Operation(0, 1, command)]
+    operations = [Operation(0, counter, one) for counter, one in enumerate((command, *further), 1)]
     entry = Entry(epoch, seq, now_ms, [Session(attempt, 0)], operations, [], attempt, answer.unix_ms - now_ms)
     return LogEntry(epoch, seq, encode(entry), attempt)

@@ -203,7 +203,8 @@ class ShardCopier:
             if log and log[-1].size_bytes < SMALL_PIECE_BYTES:
                 entries = self._writer.repository.entries(log.pop()) + entries
             log += self._store_pieces(entries)
-        return replace(copy, log=log, last=last, messages=mark.messages, copied_ms=mark.unix_ms)
+        copy = replace(copy, log=log, last=last, erased_seq=mark.erased_seq)
+        return replace(copy, messages=mark.messages, copied_ms=mark.unix_ms)
 
     def _log_after(self, mark: Mark, seq: int) -> list[LogEntry] | None:
         """At least one entry, and some megabytes at most. None: all logs begin later.

@@ -20,6 +20,7 @@ from botocore.exceptions import ClientError
 from msgspec.structs import replace
 
 from distribution_manager.admin.backup_messages import BRIEF_BYTES_MAX, Mark, decode
+from shadow_nodes.core.machine.tasks.timers import WORK_PER_ENTRY
 from shadowq.admin import routes
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.protocol.commands import Accept, Settle, decode_entry
@@ -232,6 +233,38 @@ def test_a_new_backup_lacks_what_has_left_the_history(
     assert until(backed_up_without_it) if ending == "--keep=1s" else backed_up_without_it()
     until(lambda: place.backup("create")["written_bytes"] < 2_000)
     assert (place.restore("--as", "old")["queues"], queues.bodies("old")) == ({"old": 1}, ["waits"])
+
+
+def test_a_new_backup_lacks_the_statuses_of_a_long_erasure(queues: Queues, place: Place) -> None:
+    queues.create("q", StatusRetentionSeconds="600")
+    for batch in range(WORK_PER_ENTRY // 4):
+        names = [{"shadowq.name": {"DataType": "String", "StringValue": f"SECRET-{batch}-{one}"}} for one in range(10)]
+        entries = [{"Id": str(at), "MessageBody": "x", "MessageAttributes": one} for at, one in enumerate(names)]
+        queues.call("send_message_batch", "q", Entries=entries)
+    shadowq("messages", "delete", "q", "--all", "--yes", *place.cluster)
+    place.backup("create")
+    assert has(place, b"SECRET")
+    shadowq("history", "q", "--erase", "--yes", *place.cluster)
+    place.backup("create")
+    assert not has(place, b"SECRET")
+
+
+@pytest.mark.parametrize("witness", ["cluster", "backup"])
+def test_an_earlier_backup_brings_no_erased_history_back(queues: Queues, place: Place, witness: str) -> None:
+    queues.create("q")
+    place.backup("create")
+    queues.send("q", "SECRET")
+    queues.call("delete_message", "q", ReceiptHandle=queues.receive("q")[0]["ReceiptHandle"])
+    place.backup("create")
+    shadowq("history", "q", "--erase", "--yes", *place.cluster)
+    if witness == "backup":
+        place.backup("create")
+        queues.call("delete_queue", "q")
+    for name, more, is_there in ("a", (), False), ("b", ("--without", "protection"), True):
+        done = place.restore("--backup", 2, "--as", name, *more)
+        assert done["restricted"] == ({} if is_there else {name: ["history"]})
+        queues.attributes(name)  # its first use
+        assert (shadowq("history", name, *place.cluster)["horizon_ms"] == 0) is is_there
 
 
 @pytest.mark.parametrize("witness", ["cluster", "backup", "pruned backup", "backup after --at"])

@@ -42,6 +42,7 @@ NODE_SILENCE_SECONDS_MAX = 20.0
 OWNER_SECONDS_MAX = 3.0
 _NO_ETCD = 503, "etcd does not answer ({}): see shadowq doctor, or add --survivors"
 _SAVED_PREFIXES = ("meta/", "keys/", "operators/", "restores/", "revoked/")
+_Starts = tuple[int, int, int]
 
 
 class BackupApi(Handlers):
@@ -122,7 +123,7 @@ class BackupApi(Handlers):
         if summary is None:
             raise RefusalError(409, "no quorum of its replicas answers")
         if not (marks := await self._marks_at({shard: summary})):
-            raise RefusalError(503, "no reachable replica is up to date")
+            raise RefusalError(503, "no reachable replica is up to date, or its history is still being erased")
         return marks[shard]
 
     async def _marks_at(self, summaries: dict[str, Summary]) -> dict[str, Mark]:
@@ -142,7 +143,7 @@ class BackupApi(Handlers):
 
     async def _with_history(self, marks: dict[str, Mark]) -> dict[str, Mark]:
         """Add where each history begins, by the replica that keeps most. Leave out the shards of which none tells."""
-        starts = defaultdict[str, list[tuple[int, int]]](list)
+        starts = defaultdict[str, list[_Starts]](list)
 
         async def ask(node: str) -> None:
             address, shards = self._core.env.address(node) or "", [one for one in marks if node in marks[one].nodes]
@@ -150,13 +151,13 @@ class BackupApi(Handlers):
                 path, query = "/replica/history-starts", {"shards": ",".join(shards)}
                 status, body = await self._peers.ask(address, "GET", path, OWNER_SECONDS_MAX, query=query)
                 is_former = status == HTTPStatus.NOT_FOUND  # A node of the last release lacks the route.
-                found = dict.fromkeys(shards, (0, 0)) if is_former else decode(body, dict[str, tuple[int, int]])
+                found = dict.fromkeys(shards, (0, 0, 0)) if is_former else decode(body, dict[str, _Starts])
                 for shard, seqs in found.items():
                     starts[shard].append(seqs)
 
         await asyncio.gather(*map(ask, {node for mark in marks.values() for node in mark.nodes}))
         return {
-            shard: replace(mark, ended_seq=min(mark.seq, seqs[0]), aging_seq=min(mark.seq, seqs[1]))
+            shard: replace(mark, ended_seq=min(mark.seq, seqs[0]), aging_seq=min(mark.seq, seqs[1]), erased_seq=seqs[2])
             for shard, mark in marks.items()
             if (seqs := min(starts[shard], default=None))
         }

@@ -17,6 +17,7 @@ from distribution_manager.admin.backup_messages import LoadAnswer
 from distribution_manager.core.etcd import records
 from distribution_manager.core.etcd.records import QueueMetadata, Reservation, ShardRecord, encode_record
 from distribution_manager.core.etcd.transactions import Put, Remove, Transaction
+from distribution_manager.core.queue_config.queue_attributes import dead_letter_queue
 from shadow_nodes.core.memory_budget import needed_bytes
 from shadow_nodes.core.replica import Replica
 from shadow_nodes.core.store_interface import Row
@@ -28,7 +29,7 @@ from shadowq.protocol.ids import SESSION_BITS
 from shadowq.protocol.node_messages import Position
 from shadowq_tools.backup import restore
 from shadowq_tools.backup.consistent_cut import consistent_cut
-from shadowq_tools.backup.new_records import dead_letter_queue, renamed
+from shadowq_tools.backup.new_records import renamed
 from tests.cluster.loop import MS
 from tests.simulation.node_process import NodeProcess
 

@@ -95,6 +95,18 @@ def test_a_policy_on_tags_gets_the_later_tags():
     assert restricted(queue, [replace(queue, tags={"open": "no"}, version=2)]).tags == {"open": "no"}
 
 
+def test_a_dead_letter_queue_gets_the_denies_that_it_has_inherited_since():
+    def follower(version, **denied):
+        copies = (QueueMetadata(name, name, with_policy([statement("Deny", who)])) for name, who in denied.items())
+        return QueueMetadata("old", "q-dead", version=version, sources=tuple(copies))
+
+    found = restricted(follower(1, q="a", r="b"), [follower(2, q="c", s="d")]).sources
+    denied = {one.name: json.loads(one.attributes["Policy"])["Statement"] for one in found}
+    assert denied == {
+        name: [statement("Deny", one) for one in who] for name, who in {"q": "ac", "r": "b", "s": "d"}.items()
+    }
+
+
 def sources(*names):
     policy = {"redrivePermission": "byQueue", "sourceQueueArns": names} if names else {"redrivePermission": "denyAll"}
     return {"RedriveAllowPolicy": json.dumps(policy, separators=(",", ":"))}
