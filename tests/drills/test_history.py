@@ -201,6 +201,26 @@ def test_a_busy_queue_cannot_take_the_history_of_a_quiet_one(tmp_path):
         assert busy.get("ApproximateNumberOfMessagesDelayed") == "1"
 
 
+def test_an_undo_at_the_budget_keeps_its_range_through_a_power_loss(tmp_path):
+    budget_bytes, count = 8 << 20, 80
+    with LocalCluster(tmp_path, regions="a", port=0, commands=SmallNodes(f"--history-bytes={budget_bytes}")) as cluster:
+        you, queue, since = Operator(cluster), Queue(client(cluster, "a"), name="orders"), moment()
+        for _ in range(count):
+            queue.send("x" * 100_000)
+        queue.sqs.purge_queue(QueueUrl=queue.url)
+        words = ["undo", "orders", "--since", since, "--until", moment()]
+        command = [sys.executable, "-m", "distribution_manager", *words, "--rate", "5", "--data", str(tmp_path)]
+        with subprocess.Popen(command) as undo:
+            try:
+                wait_for(lambda: int(queue.get("ApproximateNumberOfMessages")) >= count // 4, WAIT_S)
+            finally:
+                undo.kill()
+        faults.kill_everything(cluster)
+        faults.start_everything(cluster)
+        assert you.result(*words)["horizon_ms"] == 0
+        assert queue.get("ApproximateNumberOfMessages") == str(count)
+
+
 def test_a_lone_replica_that_missed_an_erasure_gives_no_body(tmp_path):
     with LocalCluster(tmp_path, regions="abc", port=0) as cluster:
         you, queue = Operator(cluster), Queue(client(cluster, "a"), name="orders")

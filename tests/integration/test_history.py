@@ -251,6 +251,16 @@ def test_without_history_no_interface_gives_a_body(sqs, you, how):
     assert you.result("undo", queue.name, "--since", since, "--consumer", "127.0.0.1")["messages"] == 1
 
 
+@pytest.mark.parametrize("option", ["--erase", "--keep=none"])
+def test_a_result_goes_with_the_history(sqs, you, option):
+    queue = Queue(sqs, StatusRetentionSeconds=600)
+    queue.send("task", name="task")
+    queue.delete(queue.wait_for(1)[0], "#secret")
+    assert queue.status("task")["result"] == "secret"
+    you.says("history", queue.name, option, "--yes")
+    assert queue.status("task")["state"] == "unknown"
+
+
 def test_the_log_gives_no_body_once_the_history_is_turned_off(sqs, you):
     queue = Queue(sqs)
     queue.send("secret")
