@@ -36,7 +36,8 @@ class RefusalReason(enum.Enum):
     UNKNOWN_MESSAGE = (
         "The queue knows no such message. A name is found only with the group in which the message was sent: pass "
         "group= in Python, or write NAME GROUP in SQS. The queue knows the messages that were sent with a shadowq. "
-        "attribute, or while it had StatusRetentionSeconds, and forgets them that long after their end."
+        "attribute, or while it had StatusRetentionSeconds, and forgets them that long after their end, or when its "
+        "history is erased."
     )
     NOT_WAITING = "Only a message that waits can be cancelled. This one is in flight, or has ended."
     CANCELLED = v1.CANCELLED
