@@ -20,6 +20,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 OWN = {
     "ShadowFactor": ("1", "2"),
     "AllowedRegions": ("ap-southeast-1,eu-west-1,us-east-1", "eu-west-1,us-east-1"),
+    "AllowedExports": ("audit,replies-*", "audit"),
     "PreferredPrimaryRegion": ("eu-west-1", "us-east-1"),
     "Failback": ("true", "false"),
     "HistorySeconds": ("86400", "0"),
@@ -74,8 +75,12 @@ def test_as_tags(bench: Bench) -> None:
 
 @pytest.mark.parametrize(
     ("tag", "value"),
-    [(tag, "x y z" if "region" in tag else "many") for tag in TAGS if tag != "shadowq:pause-reason"]
-    + [("shadowq:shadowfactor", "2")],  # a reason may be any text
+    [
+        (tag, "x y z" if "region" in tag else "many")
+        for tag in TAGS
+        if tag != "shadowq:pause-reason" and "exports" not in tag
+    ]
+    + [("shadowq:shadowfactor", "2"), ("shadowq:allowed-exports", "a/b")],  # a reason may be any text
 )
 def test_bad_tags(bench: Bench, tag: str, value: str) -> None:
     url = bench.queue()

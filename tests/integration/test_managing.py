@@ -91,6 +91,14 @@ def held(shadowq, queue):
     return [one["body"] for one in shadowq("messages", "list", queue.name, "--bodies", "--json")["messages"]]
 
 
+def test_a_dead_letter_queue_of_any_name_follows_the_queue_that_it_was_made_for(shadowq):
+    shadowq("queues", "create", "pay", "HistorySeconds=60", "--dead-letter-queue=unpaid")
+    shadowq("queues", "change", "pay", "HistorySeconds=0", "AllowedRegions=near", "ShadowFactor=0")
+    found = shadowq("queues", "show", "unpaid", "--json")["attributes"]
+    assert (found["HistorySeconds"], found["AllowedRegions"], found["ShadowFactor"]) == ("0", "near", "0")
+    assert "set it on pay" in shadowq("queues", "change", "unpaid", "AllowedRegions=", fails=True)
+
+
 def test_a_queue_is_created_with_its_dead_letter_queue_and_changed(cluster, aws, shadowq):
     create = "queues", "create", "jobs.fifo", "VisibilityTimeout=5", "--dead-letter-queue=jobs-dead.fifo"
     confined = "--tag=shadowq:allowed-regions=near", "--tag=team=a"

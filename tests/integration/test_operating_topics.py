@@ -283,7 +283,7 @@ def test_a_topic_outlives_a_restored_etcd_and_then_its_quorum(
         cluster.kill("etcd")
         shutil.copytree(etcd, tmp_path / "etcd")
         cluster.restart("etcd")
-        tags = {"shadowq:shadow-factor": "1", "shadowq:allowed-regions": "near,far"}
+        tags = {"shadowq:shadow-factor": "1", "shadowq:allowed-regions": "near,far", "shadowq:allowed-exports": "*"}
         clients.sns.create_topic(Name="newer", Tags=[{"Key": key, "Value": text} for key, text in tags.items()])
         clients.subscribe("newer", "quick", **RAW)
         clients.subscribe("newer", "stuck", only_in="lonely")

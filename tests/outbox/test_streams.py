@@ -381,6 +381,15 @@ def test_a_later_row_declares_the_missing_queue_but_no_other(db, server):
     assert len(server.aws("sqs").list_queues()["QueueUrls"]) == 1
 
 
+def test_a_dead_letter_queue_that_a_row_declares_follows_its_source(db, server):
+    policy = json.dumps({"deadLetterTargetArn": "arn:aws:sqs:us-east-1:000000000000:failed", "maxReceiveCount": 1})
+    queues = json.dumps([["failed", {}], ["q", {"RedrivePolicy": policy, "HistorySeconds": "0"}]])
+    db.sql(f"INSERT INTO shadowq_outbox (destination, body, create_with) VALUES ('q', 'x', '{queues}')")
+    db.relay(server)
+    found = server.aws("sqs").get_queue_attributes(QueueUrl="failed", AttributeNames=["HistorySeconds"])
+    assert found["Attributes"] == {"HistorySeconds": "0"}
+
+
 def test_a_batch_ends_when_the_rows_for_a_mistyped_queue_are_deleted(db, server):
     db.send("mistyped", "x")
     db.relay(server)
