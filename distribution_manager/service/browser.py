@@ -2,8 +2,8 @@
 
 Model: long work is a series of *steps*. Each takes a cursor, works for about STEP_SECONDS, and returns the next cursor.
 Managers remember nothing in between. So any manager can do the next step, and to pause is to ask for none.
-The cursor goes through the shards one after the other. The first step of an act changes nothing: it notes in the
-cursor where each shard ends. So no repeated or late step reaches a message that has arrived since.
+The cursor goes through the shards one after the other. The first step of an act changes nothing: it runs the checks
+of move_checks.py, and notes in the cursor where each shard ends. So no late step reaches a message that has come since.
 Causes are worked out here, from the contents of all messages. Such a *scan* goes by small pages, and rests after each.
 With a rate, an act sleeps after each page for as long as its messages may take. So the rate holds across managers.
 Invariant: a step may be repeated. Each message is acted on once all the same: a copy by its key, which the target
@@ -15,7 +15,8 @@ import contextlib
 import sys
 import time
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from functools import partial
 from http import HTTPStatus
 from typing import Literal
 
@@ -28,17 +29,21 @@ from distribution_manager.core.limits import MESSAGES_PER_ACCEPT_MAX
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.service.causes import cause_of
 from distribution_manager.service.errors import OperationRefusedError, QueueUnavailableError
+from distribution_manager.service.move_checks import MoveChecks, check_regions
 from distribution_manager.service.queue_service import QueueService
 from distribution_manager.service.results import RefusalReason
 from distribution_manager.service.shard_calls import together
 from shadowq.net.peer_http import PeerHttp
+from shadowq.protocol import moves, reruns, versions
 from shadowq.protocol.browsing import Browse, Browsed, Cursor, Filter, Found, decode_browsed
-from shadowq.protocol.commands import Act, Content, Items, OutboxMessage, Refusal, Repair, encode
+from shadowq.protocol.commands import Act, Items, OutboxMessage, Refusal, Repair, encode
 from shadowq.protocol.damage import WITHHELD_MS, is_lost
 from shadowq.protocol.history import PURGE_JOB
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX, MIB
-from shadowq.protocol.tasks import NO_OPTIONS, Phase, TaskOptions, failures_bytes
+from shadowq.protocol.moves import NO_CONSENT, Consent, Move
+from shadowq.protocol.task_options import STATUS_RETENTION
+from shadowq.protocol.tasks import NO_OPTIONS, Phase, failures_bytes
 
 REFUSED_PAUSE_SECONDS = 0.1
 """A step waits this long for a queue that has refused it, so that its outbox can empty."""
@@ -58,6 +63,7 @@ REPAIRED_PER_ENTRY_MAX = 200
 
 Verb = Literal["copy", "delete", "move", "redrive", "release"]
 _ACTS = {"delete": Act.DELETE, "move": Act.MOVE, "redrive": Act.MOVE, "release": Act.RELEASE}
+MOVES = {"copy": Move.COPY, "move": Move.MOVE, "redrive": Move.REDRIVE}
 
 
 class Wanted(msgspec.Struct, frozen=True):
@@ -82,6 +88,7 @@ class Job(msgspec.Struct, frozen=True):
     rate: int = 0
     ends: tuple[int, ...] = ()
     most: int = sys.maxsize
+    without: Consent = NO_CONSENT
 
 
 class Step(msgspec.Struct):
@@ -89,7 +96,7 @@ class Step(msgspec.Struct):
 
     Of the matches, ``done`` were acted on. ``in_flight``: a consumer has them, or an earlier match of their FIFO group.
     ``gone``: they had just left the queue. ``without_source``: they are no dead letters, or their queue does not exist.
-    ``waiting``: why it got no further.
+    ``expired``: their deadline has passed. ``waiting``: why it got no further.
     """
 
     cursor: Cursor | None
@@ -99,6 +106,7 @@ class Step(msgspec.Struct):
     in_flight: int = 0
     gone: int = 0
     without_source: int = 0
+    expired: int = 0
     waiting: str = ""
 
 
@@ -141,11 +149,17 @@ class MessageBrowser:
         return step
 
     async def act(self, queue: QueueMetadata, job: Job, cursor: Cursor) -> Step:
+        """Raises ConsentError too."""
         seqs, step = await self._begin(queue, cursor)
+        if (move := MOVES.get(job.verb)) and job.target:
+            check_regions(move, queue, job.target, job.without)
+        if move and cursor == Cursor():
+            is_partial = job.wanted != Wanted(Filter(group_id=job.wanted.filter.group_id))
+            checks = MoveChecks(move, queue, job.target, job.without, partial(self._all, queue, job), is_partial)
+            await checks.run(list((await self._queues.summarize_all(queue)).values()), self._driver.core.env.version)
         if not cursor.ends and (job.ends or not job.dry_run):
             return replace(step, cursor=Cursor(ends=job.ends or await self._ends(queue, seqs)))
         until_s = time.monotonic() + STEP_SECONDS
-        copies = job.verb == "copy" and not job.dry_run
         # What goes to another queue keeps the pace of its delivery. So no checkpoint has to write a long outbox.
         messages_max = REPAIRED_PER_ENTRY_MAX if job.verb in {"delete", "release"} else MESSAGES_PER_ACCEPT_MAX
         messages_max = EXPIRE_PER_ENTRY_MAX if job.dry_run else messages_max
@@ -162,7 +176,7 @@ class MessageBrowser:
                 if cursor.ends:
                     step.cursor = replace(step.cursor, end_key=cursor.ends[number])
                 length = min(messages_max, job.most - step.done)
-                asked = Browse(seqs[number], step.cursor, job.wanted.filter, length, copies)
+                asked = Browse(seqs[number], step.cursor, job.wanted.filter, length, move is not None)
                 page = await self._matches(queue, asked, job.wanted)
                 await self._act_on(queue, job, page.found, step)
             except OperationRefusedError as refused:
@@ -174,6 +188,18 @@ class MessageBrowser:
             if rate and step.cursor:
                 await asyncio.sleep(began_s + (step.done - done_before) / rate - time.monotonic())
         return step
+
+    async def _all(self, queue: QueueMetadata, job: Job, other: Filter | None, contents: bool) -> AsyncIterator[Found]:
+        """Yield the act's matches, or those of another filter, among the messages that the act can reach."""
+        seqs, step = await self._begin(queue, Cursor(ends=job.ends))
+        wanted, cursor = job.wanted if other is None else Wanted(other), step.cursor
+        while cursor:
+            cursor = replace(cursor, end_key=job.ends[cursor.shard]) if job.ends else cursor
+            asked = Browse(seqs[cursor.shard], cursor, wanted.filter, EXPIRE_PER_ENTRY_MAX, contents)
+            page = await self._matches(queue, asked, wanted)
+            for one in page.found:
+                yield one
+            cursor = _next(cursor, page, seqs)
 
     async def _matches(self, queue: QueueMetadata, asked: Browse, wanted: Wanted) -> Browsed:
         """Only a node can say where a page ends. So a page with too many matches is asked for again, shorter."""
@@ -202,10 +228,14 @@ class MessageBrowser:
 
     async def _act_on(self, queue: QueueMetadata, job: Job, found: list[Found], step: Step) -> None:
         by_target: dict[str, list[Found]] = defaultdict(list)
+        move, now_ms = MOVES.get(job.verb), self._queues.unix_ms
         for one in found:
-            by_target[one.message.source if job.verb == "redrive" else job.target.name if job.target else ""].append(
-                one
-            )
+            is_late = move is not None and moves.is_too_late(move, one.message.content.task, now_ms, job.without)
+            if is_late and (move is Move.COPY or not _has_consumer(one)):  # The target might drop it.
+                step.expired += 1
+            else:
+                target = one.message.source if move is Move.REDRIVE else job.target.name if job.target else ""
+                by_target[target].append(one)
         for target, part in by_target.items():
             if job.verb == "redrive" and await self._queues.find_queue(target) is None:
                 step.without_source += len(part)
@@ -222,34 +252,36 @@ class MessageBrowser:
         messages, shard = [one.message for one in found], queue.shard(found[0].shard)
         if job.verb == "copy":
             assert job.target is not None
-            copies = [
-                OutboxMessage(
-                    one.place or one.message.key, one.message.message_id, self._copy_of(one), 0, target, redriven=True
-                )
-                for one in found
-                if not is_lost(one.message.content)
-            ]
+            copies = [self._copy_of(one, job.target, job.without) for one in found if not is_lost(one.message.content)]
             if copies:
                 await self._queues.accept(job.target, f"copy/{shard}/{job.id}", copies)
             return [Refusal.UNKNOWN_MESSAGE if is_lost(one.content) else None for one in messages]
         handles = [(one.key, one.delivery) for one in messages]
         is_named = job.verb == "release" or queue.fifo or job.id.startswith(PURGE_JOB)
         command = Repair(_ACTS[job.verb], handles, target, job.id if is_named else "")
+        if self._driver.core.env.version >= versions.WHOLE_MOVES:
+            command = replace(command, without=tuple(sorted(one.value for one in job.without)))
         _, _, result = await self._queues.execute(queue, shard, command, INTERNAL)
         assert isinstance(result, Items), "a Repair is answered by Items"
         return result.outcomes
 
-    def _copy_of(self, found: Found) -> Content:
-        """A copy asks for nothing, but a queue with statuses keeps that of a waiting step from running early.
-
-        Their ids are known only once it has left its queue. Until then its copy follows the step itself.
-        """
-        content, options = found.message.content, found.message.content.task or NO_OPTIONS
-        is_blocked = found.phase is Phase.BLOCKED
-        if not (is_blocked or options.unmet_unix_ms):
-            return replace(content, task=None)
-        after = (message_id(*found.message.message_id),) if is_blocked else options.after
-        return replace(content, task=TaskOptions(after=after, unmet_unix_ms=self._queues.unix_ms))
+    def _copy_of(self, found: Found, target: QueueMetadata, without: Consent) -> OutboxMessage:
+        """A queue with statuses gets the original's id, by which the copies of its dependents know it."""
+        message, now_ms = found.message, self._queues.unix_ms
+        content, options = message.content, message.content.task or NO_OPTIONS
+        due_ms = 0 if found.phase is Phase.IN_FLIGHT else found.until_unix_ms
+        after = options.after if options.unmet_unix_ms and message.source else found.waits_for
+        if message.source:
+            due_ms = options.delay_until_unix_ms
+        elif found.phase is Phase.BLOCKED and options.after and self._driver.core.env.version < versions.WHOLE_MOVES:
+            after = after or (message_id(*message.message_id),)  # A node of release 0.6 does not tell them.
+        if content.task is not None or due_ms:
+            options = moves.as_of(options, due_ms, after, now_ms if after else 0)
+            content = replace(content, task=moves.carry(Move.COPY, options, without))
+        copy = OutboxMessage(
+            found.place or message.key, message.message_id, reruns.marked(content, now_ms), 0, target.name
+        )
+        return replace(copy, redriven=True, resumes=STATUS_RETENTION in target.attributes)
 
     async def _begin(self, queue: QueueMetadata, cursor: Cursor) -> tuple[dict[int, int], Step]:
         """Return the sequence number of each shard's newest entry, by shard number, and the first step."""

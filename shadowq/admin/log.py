@@ -35,6 +35,7 @@ class Selection(TypedDict, total=False):
     group: str
     body: str
     attributes: str
+    without: str
 
 
 class ReplayOptions(LogRange, Selection, total=False):
@@ -48,7 +49,7 @@ class ReplayQuery(ReplayOptions):
     """The range is as for the log. ``rate``: messages per second. ``id``: resume this replay.
 
     ``dry_run``, with any value: only count. ``waiting=1``: also messages that are still in the source. The filters
-    are those of ``/admin/messages``.
+    and ``without`` are those of ``/admin/messages``.
     """
 
     source: str
@@ -62,7 +63,6 @@ class UndoOptions(Selection, total=False):
     dry_run: str
     again: str
     operator_deletes: str
-    without: str
     partial: str
 
 

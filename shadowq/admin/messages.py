@@ -20,6 +20,7 @@ class MessagesQuery(TypedDict, total=False):
     ``cursor``: from the previous answer. A POST needs ``job``, a random string that makes it idempotent. ``to``: the
     target of a copy or move. ``rate``: an act takes at most so many messages per second.
     A delete cancels its messages, unless its job begins with ``purge-``.
+    ``without``: the properties that it may give up, with commas between them.
 
     ``bound``: from ``/admin/queues/contents``. Give it to every step of a dry run and of the act that follows. They
     then reach no later message, and no later queue of the same name. ``most``: the confirmed number, less what earlier
@@ -48,6 +49,7 @@ class MessagesQuery(TypedDict, total=False):
     dry_run: bool
     bound: str
     most: Number
+    without: str
 
 
 class FailureRow(TypedDict):
@@ -111,6 +113,7 @@ class ActStep(TypedDict):
     in_flight: int
     gone: int
     without_source: int
+    expired: int
     waiting: str
     repeated: NotRequired[bool]
     bound: NotRequired[str]

@@ -263,3 +263,4 @@ class BridgedQueue(TypedDict):
     waiting: int
     ready: int
     ready_shards: list[int]
+    allowed_regions: NotRequired[str]

@@ -93,9 +93,10 @@ class Browse(Value, frozen=True):
 
 
 class Found(Value, frozen=True):
-    """``until_unix_ms``: of a message that is delayed or in flight. ``shard``: as in Cursor.
+    """``until_unix_ms``: of a message that is in flight, or whose delay has not ended. ``shard``: as in Cursor.
 
     ``consumer``: of a task in flight, if it is known. ``place``: pages are sorted by it; 0 stands for the key.
+    ``waits_for``: the ids of a blocked task's dependencies.
     """
 
     message: Received
@@ -105,6 +106,7 @@ class Found(Value, frozen=True):
     failures: tuple[Failure, ...] = ()
     consumer: str = ""
     place: int = 0
+    waits_for: tuple[str, ...] = ()
 
 
 class Browsed(Value, frozen=True):

@@ -616,12 +616,14 @@ class Repair(Value, frozen=True, tag=19):
 
     ``job``: if given, the queue remembers the job's greatest key, and skips keys up to it in later commands. Since
     version 6 that holds only for RELEASE. For other acts it remembers the FIFO groups that the job has passed over.
+    ``without``, since version 7: the properties that a MOVE gives up (moves.py).
     """
 
     act: Act
     handles: list[tuple[int, int]]
     target: str = ""
     job: str = ""
+    without: tuple[str, ...] = ()
 
 
 class Restore(Value, frozen=True, tag=40):

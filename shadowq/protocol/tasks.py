@@ -22,11 +22,11 @@ EXCLUSIVE_KEY_PREFIX = "shadowq.exclusive:"
 
 
 class TaskOptions(Value, frozen=True):
-    """What one message asks for. 0 and "" ask for nothing.
+    """What one message asks for. 0 and "" ask for nothing. Each field belongs to a property in moves.py.
 
     ``after``: ids or names of messages in the same group. ``reply_to``: a queue's name.
     ``unmet_unix_ms``: it has left a queue while it still waited for ``after``. Dependencies that
-    failed until this time may yet be redriven.
+    failed until this time may yet be redriven. Since version 7, every redriven dead letter has this time.
     ``reply_owner``, since version 6: the creator of ``reply_to`` at the send, or else the sender.
     """
 
@@ -48,17 +48,6 @@ class TaskOptions(Value, frozen=True):
         """Whether it must be in the same shard as other messages."""
         return bool(
             self.name or self.after or (self.unique_key and not self.unique_key.startswith(ANY_SHARD_KEY_PREFIX))
-        )
-
-    def lasting(self) -> TaskOptions:
-        """What still counts once the message has arrived, and when it is redriven."""
-        return TaskOptions(
-            self.priority,
-            name=self.name,
-            reply_to=self.reply_to,
-            estimate_ms=self.estimate_ms,
-            first_progress=self.first_progress,
-            reply_owner=self.reply_owner,
         )
 
 
@@ -258,6 +247,8 @@ EXPORTED = "the Kafka bridge"
 """The reason of a task that has moved to a topic."""
 TAKEN_ELSEWHERE = "a bridge or a migration"
 """The reason of a task that has moved to another system. Its dependents wait for an operator."""
+MOVED_AHEAD = "an operator, ahead of its dependents"
+"""The same for a task that has moved to another queue, since version 7."""
 
 
 def releases_dependents(status: Status) -> bool:

@@ -19,8 +19,7 @@ def add_yes(command: argparse.ArgumentParser) -> None:
 def add_without(command: argparse.ArgumentParser, move: Move) -> None:
     """Add the option by which an operator gives up what a move would otherwise keep: see shadowq/protocol/moves.py."""
     names = [one.value for one in guarded(move)]
-    text = f"give up {', '.join(names)}; repeatable"
-    command.add_argument("--without", choices=names, action="append", default=[], metavar="PROPERTY", help=text)
+    command.add_argument("--without", choices=names, action="append", default=[], help="give this up; repeatable")
 
 
 def agreed() -> bool:

@@ -220,8 +220,9 @@ def test_limits_count_older_messages_and_change_at_once(dev: ShadowQ, sqs: Any) 
 def test_a_redriven_task_runs_at_once_and_replies_again(dev: ShadowQ, sqs: Any) -> None:
     dead, replies = Queue(sqs, StatusRetentionSeconds=60), Queue(sqs, fifo=True)
     queue = Queue(sqs, RedrivePolicy=dead.takes_dead_letters())
-    queue.send("x", expires_at=time.time() - 5, reply_to=replies.name, name="job")
-    assert json.loads(replies.wait_for(1)[0]["Body"])["reason"] == "deadline"
+    queue.send("x", reply_to=replies.name, name="job")
+    queue.keep(queue.wait_for(1)[0], 0)
+    assert (queue.receive(), json.loads(replies.wait_for(1)[0]["Body"])["state"]) == ([], "dead-lettered")
     dead.keep(dead.wait_for(1)[0], 0)
     sqs.start_message_move_task(SourceArn=dead.get("QueueArn"))
     queue.delete(queue.wait_for(1)[0], "#at last")

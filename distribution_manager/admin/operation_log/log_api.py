@@ -26,8 +26,14 @@ from shadowq.admin import routes
 from shadowq.admin.log import ACCEPT_GAPS, Line, LogLine, LogQuery, LogRange
 from shadowq.protocol.browsing import Filter
 from shadowq.protocol.errors import RejectedError
+from shadowq.protocol.moves import ConsentError
 
-LOG_ERRORS: Errors = {MistakeError: (400, "{}"), IncompleteError: (409, "{}" + ACCEPT_GAPS), LogError: (503, "{}")}
+LOG_ERRORS: Errors = {
+    MistakeError: (400, "{}"),
+    ConsentError: (409, "{}"),
+    IncompleteError: (409, "{}" + ACCEPT_GAPS),
+    LogError: (503, "{}"),
+}
 REPORT_SECONDS, SILENT_SECONDS_MAX = 0.25, 5.0
 DIGITS_MAX = 18
 """The most digits of a seq or a time: nodes accept 63 bits."""

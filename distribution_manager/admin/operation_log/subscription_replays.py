@@ -133,7 +133,7 @@ class _Replay:
                     version = command.version if isinstance(command, Publish) else 0
                     version = command.topic_version if isinstance(command, AcceptRows) else version
                     was_not_live = version <= one.replay_version or end_ms is not None
-                    if was_not_live and (copy := copier.copy(arrival, logged.entry.unix_ms)):
+                    if was_not_live and (copy := copier.copy(arrival, logged.entry.unix_ms, queues.unix_ms)):
                         await batches.add(copy)
             await batches.flush()
             if is_last:

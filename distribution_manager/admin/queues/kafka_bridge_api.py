@@ -23,6 +23,8 @@ from distribution_manager.admin.queues.sqs_bridge_api import (
 from distribution_manager.admin.route_dispatch import Call, Errors, RefusalError, handles
 from distribution_manager.core.etcd.records import QueueMetadata, number_of
 from distribution_manager.core.limits import MESSAGES_PER_ACCEPT_MAX
+from distribution_manager.core.queue_config.queue_attributes import ALLOWED_REGIONS
+from distribution_manager.core.queue_config.regions import why_leaves_regions
 from distribution_manager.core.queue_config.shard_layout import fixed_shards, places_by_shard
 from distribution_manager.service.errors import NoSuchQueueError, OperationRefusedError, OverloadedError
 from distribution_manager.service.message_validation import errors_of
@@ -93,6 +95,7 @@ class BridgeApi(Handlers):
             "waiting": sum(one.held - one.in_flight - one.delayed + one.moving for one in found.values()),
             "ready": sum(one.ready + one.moving for one in found.values()),
             "ready_shards": [number_of(shard) for shard, one in found.items() if one.ready or one.moving],
+            "allowed_regions": queue.attributes.get(ALLOWED_REGIONS, ""),
         }
 
     @handles(routes.BRIDGE_EXPORT, _ERRORS)
@@ -117,6 +120,8 @@ class BridgeApi(Handlers):
         if target.name == queue.name or target.fifo != queue.fifo:
             kind = "FIFO" if queue.fifo else "standard"
             raise RefusalError(400, f"the messages leave {queue.name} as dead letters: name another {kind} queue")
+        if reason := why_leaves_regions(queue, target):
+            raise RefusalError(409, reason)
         command, ids = Export(0, 0, (queue.name, target.name)), list[str]()
         shards, _ = await self._queues.live_shards(queue)
         for shard in shards:

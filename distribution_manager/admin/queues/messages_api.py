@@ -17,7 +17,7 @@ from distribution_manager.admin.handlers import AdminContext, Handlers
 from distribution_manager.admin.queues.bounds import bound_of, ends_in
 from distribution_manager.admin.queues.cause_groups import CauseGroups
 from distribution_manager.admin.route_dispatch import Call, Errors, handles
-from distribution_manager.service.browser import Job, MessageBrowser, Step, Wanted
+from distribution_manager.service.browser import MOVES, Job, MessageBrowser, Step, Wanted
 from distribution_manager.service.causes import cause_of
 from distribution_manager.service.errors import NoSuchQueueError, OperationRefusedError
 from shadowq.admin import routes
@@ -44,6 +44,7 @@ from shadowq.protocol.message_rules import (
     pack_attributes,
     unpack_attributes,
 )
+from shadowq.protocol.moves import ConsentError, consent_in
 from shadowq.protocol.task_options import KEEP_ORIGINALS
 from shadowq.protocol.tasks import Phase
 from shadowq.protocol.topics import ATTRIBUTES_MAX, COPY_BYTES_MAX
@@ -55,7 +56,11 @@ SENDER_ID = "shadowq-operator"
 STATES = {"waiting": Phase.READY, "delayed": Phase.DELAYED, "blocked": Phase.BLOCKED, "in-flight": Phase.IN_FLIGHT}
 _STATE_OF = {phase: state for state, phase in STATES.items()}
 _MISTAKES = (msgspec.MsgspecError, ProtocolError, AccessDeniedError, InvalidMessageError, OperationRefusedError)
-_ERRORS: Errors = {NoSuchQueueError: (404, "there is no queue {.args[0]!r}"), **dict.fromkeys(_MISTAKES, (400, "{}"))}
+_ERRORS: Errors = {
+    NoSuchQueueError: (404, "there is no queue {.args[0]!r}"),
+    ConsentError: (409, "{}"),
+    **dict.fromkeys(_MISTAKES, (400, "{}")),
+}
 
 
 class MessagesApi(Handlers):
@@ -104,6 +109,8 @@ class MessagesApi(Handlers):
         job = Job(query["job"], query["act"], _wanted(query), target, query.get("dry_run", False), query.get("rate", 0))
         ends = ends_in(query["bound"], queue) if "bound" in query else ()
         job = replace(job, ends=ends, most=query.get("most", job.most))
+        if job.verb in MOVES:
+            job = replace(job, without=consent_in(query.get("without", ""), MOVES[job.verb]))
         step = await self._browser.act(queue, job, _start(query))
         answer = cast("ActStep", msgspec.structs.asdict(step) | {"cursor": _cursor_text(step)})
         if step.cursor and step.cursor.ends:

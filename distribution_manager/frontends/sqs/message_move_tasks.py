@@ -15,6 +15,7 @@ from distribution_manager.access.access_control import AccessDeniedError
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.metadata.redrive_tasks import RedriveTask
 from distribution_manager.core.queue_config import queue_attributes as meaning
+from distribution_manager.core.queue_config.regions import why_leaves_regions
 from distribution_manager.frontends.sqs import errors
 from distribution_manager.frontends.sqs.call import Call
 from distribution_manager.frontends.sqs.errors import SqsError, invalid_parameter, missing_parameter
@@ -61,12 +62,17 @@ async def start_message_move_task(call: Call, request: StartMessageMoveTaskReque
     source = await _queue(call, request.source_arn, "SourceArn")
     for operation in ("ReceiveMessage", "DeleteMessage", "GetQueueAttributes"):
         call.check_permission(source.name, source, operation)
-    destinations = [*call.queues.dead_letter_sources(source.name), *call.queues.dead_letter_subscribers(source.name)]
+    origins = [*call.queues.dead_letter_sources(source.name), *call.queues.dead_letter_subscribers(source.name)]
+    destinations = origins
     if not destinations:
         raise invalid_parameter("Source queue must be configured as a Dead Letter Queue.")
     if request.destination_arn:
         destinations = [await _queue(call, request.destination_arn, "DestinationArn", "SendMessage")]
         _check_destination(source, destinations[0])
+        if [one.name for one in origins] != [destinations[0].name] and (
+            why := why_leaves_regions(source, destinations[0])
+        ):
+            raise invalid_parameter(why)
     for destination in destinations:
         call.check_permission(destination.name, destination, "SendMessage")
     try:

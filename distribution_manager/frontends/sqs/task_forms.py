@@ -70,9 +70,9 @@ async def _fail(call: Call, queue: QueueMetadata, handles: list[str]) -> list[Re
 
 
 def is_redriven(message: Message) -> bool:
-    """Only a message that was sent with a unique key shows it: a redrive lifts that option, but keeps its attribute."""
+    """Only a message that was sent with a unique key shows it: a redrive marks it, and once lifted the key instead."""
     task, attributes = message.content.task, message.content.attributes
-    if task is None or task.unique_key:
+    if task is None or (task.unique_key and not task.unmet_unix_ms):
         return False
     return any(name == "shadowq.unique-key" for name, _, _ in unpack_attributes(attributes))
 

@@ -53,6 +53,7 @@ from shadowq.protocol.commands import (
 from shadowq.protocol.errors import DamagedError
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.limits import DEDUPLICATION_WINDOW_MS, KIB, MOVED_PER_ENTRY_BYTES_MAX, RECEIVE_ATTEMPT_WINDOW_MS
+from shadowq.protocol.moves import NO_CONSENT, Consent, Move
 
 TICK_INTERVAL_MS = 60_000
 """At most one Tick per this time for ended deduplication records and idle sessions. Expired messages do not wait."""
@@ -229,7 +230,14 @@ class State:
         self.outbox.put(outgoing, self.settings.fifo)
 
     def outbox_message(
-        self, message: Message, target: str, *, redriven: bool, failure: str = "", began_unix_ms: int = 0
+        self,
+        message: Message,
+        target: str,
+        *,
+        redriven: bool,
+        failure: str = "",
+        began_unix_ms: int = 0,
+        without: Consent = NO_CONSENT,
     ) -> OutboxMessage:
         """The caller puts it into the outbox. A large one may use up the entry's budget.
 
@@ -242,9 +250,9 @@ class State:
         newer = self.version >= log_versions.DEAD_LETTER_HISTORY
         deduplication_id = message_id(*parts) if newer and self.settings.fifo and not redriven else ""
         told = failure if failure or (redriven and self.version >= log_versions.TASK_FAILURES) else None
-        change = partial(_outgoing, failure=told, deduplication_id=deduplication_id, lasting=newer and redriven)
-        if self.version >= log_versions.RESUMED_WORKFLOWS:
-            change = partial(change, resume=self._resuming(message, began_unix_ms))
+        move = Move.DEAD_LETTER if not redriven else Move.REDRIVE if message.source else Move.MOVE
+        leaving = self._leaving(message, move, without, began_unix_ms or self.now_ms + self.unix_offset_ms)
+        change = partial(_outgoing, failure=told, deduplication_id=deduplication_id, leaving=leaving)
         content = self._content_or_reference(message, change)
         # a new dead letter comes from this queue; the owner adds the name when it delivers the message
         source = message.source or "" if redriven else ""
@@ -264,10 +272,21 @@ class State:
             paused_ms=self.paused_ms(message.sent_ms, past.sent_ms),
         )
 
-    def _resuming(self, message: Message, began_unix_ms: int) -> resuming.Change:
-        if type(message) is Task and not message.source and self.settings.rules.status_ms:
-            return resuming.from_own_queue(self.index, message, self.now_ms, self.unix_offset_ms)
-        return resuming.from_other_queue(message, began_unix_ms or self.now_ms + self.unix_offset_ms)
+    def _leaving(self, message: Message, move: Move, without: Consent, began_unix_ms: int) -> resuming.Leaving:
+        is_redriven, is_whole = move is not Move.DEAD_LETTER, self.version >= versions.WHOLE_MOVES
+        if self.version < log_versions.RESUMED_WORKFLOWS:
+            lasts = is_redriven and self.version >= log_versions.DEAD_LETTER_HISTORY
+            return lambda options: resuming.lasting(options) if options and lasts else options
+        keeps_statuses = self.settings.rules.status_ms > 0
+        if type(message) is Task and not message.source and (keeps_statuses or (is_whole and message.waits_for)):
+            resume = resuming.from_own_queue(self.index, message, self.now_ms, self.unix_offset_ms)
+        else:
+            resume = resuming.from_other_queue(message, began_unix_ms)
+        if not is_whole:
+            return lambda options: options and (resuming.redriven(resume(options)) if is_redriven else resume(options))
+        due_ms = resuming.due_ms(message, self.now_ms, with_retries=is_redriven)
+        due_unix_ms = None if message.source else due_ms and due_ms + self.unix_offset_ms
+        return resuming.by_table(move, without, resume, due_unix_ms, began_unix_ms)
 
     @property
     def has_moved_enough(self) -> bool:
@@ -388,20 +407,10 @@ class State:
         return room_bytes >= 0
 
 
-def _outgoing(
-    content: Content,
-    *,
-    deduplication_id: str,
-    lasting: bool,
-    failure: str | None,
-    resume: resuming.Change | None = None,
-) -> Content:
+def _outgoing(content: Content, *, deduplication_id: str, failure: str | None, leaving: resuming.Leaving) -> Content:
     """The content as it goes to another queue."""
     if deduplication_id:
         content = replace(content, deduplication_id=deduplication_id)
-    if resume is not None and content.task is not None:
-        options = resume(content.task)
-        content = replace(content, task=resuming.redriven(options) if lasting else options)
-    elif lasting and content.task is not None:
-        content = replace(content, task=content.task.lasting())
+    if (options := leaving(content.task)) is not content.task:
+        content = replace(content, task=options)
     return content if failure is None else with_failure(content, failure)

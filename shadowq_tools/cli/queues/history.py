@@ -38,7 +38,7 @@ LEFT_OUT: Final = {
     "returned": "deletions of messages that were put back before, replayed or retried (--again repeats an undo)",
     "operator_deletes": "that an operator deleted (--operator-deletes takes them too)",
     "expired": "that would not run, since their deadline has passed (--without deadline takes them too)",
-    "blocked": "that would not run, since a dependency has failed (--without dependencies takes them too)",
+    "blocked": "that would not run, since a dependency is not done (--without dependencies takes them too)",
     "followers": "that Celery sends again by itself, after the tasks that they follow",
     "missing": "that are no longer in the history",
     "left_out": "that were duplicates, or refused",
@@ -86,6 +86,7 @@ def add_commands(commands: Any) -> None:
     add("--into", metavar="TARGET", required=True, help="an existing queue of the same type (standard or FIFO)")
     add("--waiting", action="store_true", help="also messages that are still in the queue")
     add("--resume", type=_replay_id, metavar="ID", help="continue an interrupted replay")
+    add_without(replay, Move.REPLAY)
     for add in undo.add_argument, replay.add_argument:
         add("--function", metavar="NAME", help="only the tasks of this function")
         add("--attribute", **REPEATED_PAIR)
@@ -214,20 +215,21 @@ def run_undo(options: argparse.Namespace) -> None:
 
 def run_replay(options: argparse.Namespace) -> None:
     named = {name: getattr(options, name) for name in ("function", "body", "group", "rate")}
-    chosen = _query(options, ("dry_run", "waiting"), **named)
+    chosen = _query(options, ("dry_run", "waiting"), without=",".join(options.without) or None, **named)
     query = cast("ReplayOptions", range_of(options) | chosen | ({"id": options.resume} if options.resume else {}))
     run = _Run()
     try:
         run.follow(admin_client(options).replay(options.queue, options.into, query))
     except (KeyboardInterrupt, ClusterError) as error:
-        raise ClusterError(f"{str(error) or 'interrupted'}{_how_to_resume(options, run)}") from error
+        resume = "" if "add --without" in str(error) else _how_to_resume(options, run)
+        raise ClusterError(f"{str(error) or 'interrupted'}{resume}") from error
     # A manager counts only its own messages, so the counts are complete only if one manager did the whole replay.
     is_counted, start, count = not options.resume and run.starts == 1, run.start, run.last["messages"]
     text = f"every message of the entries up to {start['to']} is in {options.into}"
     if is_counted:
         verb = "would be put into" if options.dry_run else "is in" if count == 1 else "are in"
         text = f"{counted(count, 'message')} {verb} {options.into}"
-    names = "messages", "left_out", "waiting", "cancelled"
+    names = "messages", "left_out", "waiting", "cancelled", "expired", "blocked", "followers"
     counts = {name: run.last.get(name, 0) if is_counted else None for name in names}
     shown = {
         "into": options.into,
@@ -235,7 +237,10 @@ def run_replay(options: argparse.Namespace) -> None:
         "to": start["to"],
         "horizon_ms": run.last.get("horizon_ms", 0),
     }
-    print_result(options, shown | counts, text + _left_out(run.last))
+    times = {"since_ms": run.last.get("since_ms"), "until_ms": run.last.get("until_ms")} if is_counted else {}
+    if ends := [time_text(one / 1000) for one in times.values() if one]:
+        text += f", of those sent from {' to '.join(ends)}"
+    print_result(options, shown | times | counts, text + _left_out(run.last, "" if is_counted else "at least "))
 
 
 class _Run:
@@ -267,8 +272,8 @@ class _Run:
                     raise ClusterError(line["text"])
 
 
-def _left_out(end: ReplayLine) -> str:
-    lines = [f"\nleft out: {end.get(name)} {why}" for name, why in LEFT_OUT.items() if end.get(name)]
+def _left_out(end: ReplayLine, bound: str = "") -> str:
+    lines = [f"\nleft out: {bound}{end.get(name)} {why}" for name, why in LEFT_OUT.items() if end.get(name)]
     if horizon_ms := end.get("horizon_ms"):
         lines.append(f"\nThis is incomplete: the history begins at {time_text(horizon_ms / 1000)}")
     return "".join(lines)
@@ -283,6 +288,7 @@ def _how_to_resume(options: argparse.Namespace, run: _Run) -> str:
     valued = "function", "body", "group", "rate"
     words += [f"--{name}={getattr(options, name)}" for name in valued if getattr(options, name)]
     words += [f"--attribute={name}={value}" for name, value in options.attribute or ()]
+    words += [f"--without={name}" for name in options.without]
     words += [f"--{name}" for name in ("waiting", "partial") if getattr(options, name)]
     words = ["--from", str(first), "--to", str(start["to"]), "--resume", start["id"], *words]
     return (

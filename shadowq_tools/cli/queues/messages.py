@@ -19,6 +19,7 @@ from shadowq.admin.log import LogOptions
 from shadowq.admin.messages import MessageRow, MessagesQuery, NewMessage
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.protocol.history import PURGE_JOB
+from shadowq.protocol.moves import Move
 from shadowq.protocol.tasks import FAILURE_ATTRIBUTE
 from shadowq.telemetry.logs import printable
 from shadowq.text.tables import counted
@@ -34,7 +35,7 @@ from shadowq_tools.cli.arguments import (
     time_ms,
 )
 from shadowq_tools.cli.cluster_selection import add_cluster_command, admin_client
-from shadowq_tools.cli.confirmation import add_yes, confirm
+from shadowq_tools.cli.confirmation import add_without, add_yes, confirm
 from shadowq_tools.cli.monitoring.operation_log import all_logs, operation_line
 from shadowq_tools.cli.progress import ProgressBar
 from shadowq_tools.cli.queues.causes import run_causes
@@ -53,6 +54,7 @@ CONFIRMED: Final = ("delete", "move", "redrive")
 LEFT_OUT: Final = {
     "in_flight": "are in flight or behind one that is, and stay",
     "without_source": "have no queue to go back to, and stay",
+    "expired": "are past their deadline, and stay (--without deadline takes them too)",
     "gone": "had just left the queue",
 }
 
@@ -87,7 +89,9 @@ def add_commands(commands: Any) -> None:
 
     for verb, (_, text) in ACTS.items():
         act = _with_filters(_command(verbs, verb, run_act, text))
-        act.set_defaults(verb=verb, to=None)
+        act.set_defaults(verb=verb, to=None, without=[])
+        if verb in {"copy", "move", "redrive"}:
+            add_without(act, Move(verb))
         if verb in {"copy", "move"}:
             act.add_argument(
                 "--to", required=True, metavar="TARGET", help="an existing queue of the same type (standard or FIFO)"
@@ -236,6 +240,8 @@ def run_act(options: argparse.Namespace) -> None:
     query |= {"act": options.verb, "dry_run": options.dry_run}
     if options.to is not None:
         query["to"] = options.to
+    if options.without:
+        query["without"] = ",".join(options.without)
     if options.rate is not None:
         query["rate"] = options.rate
     if options.verb in CONFIRMED and not (options.yes or options.dry_run or options.resume) and sys.stdin.isatty():
@@ -287,7 +293,7 @@ def _all_steps(client: AdminClient, asked: MessagesQuery, resume: str | None) ->
                 raise ClusterError(
                     f"{problem}. Nothing is lost. To continue, rerun the command with {again}"
                 ) from error
-            counts.update({name: step[name] for name in ("examined", "done", "in_flight", "without_source", "gone")})
+            counts.update({name: step.get(name, 0) for name in ("examined", "done", *LEFT_OUT)})
             if step.get("repeated") and not query.get("dry_run"):
                 counts["at_least"] = True
             if step["cursor"] is None:

@@ -14,9 +14,7 @@ def _fault(profile: str, name: str, path: str, before: str, after: str) -> Mutat
 
 
 FLOW_MUTATIONS = (
-    _fault(
-        "repairs", "a moved message stays", REPAIRING, "completion.end(state, task, Phase.MOVED, BY_OPERATOR)", "pass"
-    ),
+    _fault("repairs", "a moved message stays", REPAIRING, "completion.end_as_moved(state, task, BY_OPERATOR)", "pass"),
     _fault(
         "repairs",
         "a message in flight is taken",

@@ -157,7 +157,7 @@ class Audit:
         idle = {group for group, busy_ms in ledger.group_busy_ms.items() if busy_ms}
         for one in ledger.live:
             if one.group in idle and not ledger.possible_ends(one):
-                fresh = not (one.receives or one.dependencies) and one.due_ms == one.sent_ms
+                fresh = not (one.receives or one.dependencies or one.may_lack_key) and one.due_ms == one.sent_ms
                 if fresh or one.in_flight_until_ms > ledger.now_ms:
                     idle.remove(one.group)
         ledger.group_busy_ms |= dict.fromkeys(idle, 0)
@@ -222,8 +222,8 @@ class Audit:
             message.known_from_seq = ledger.seq
         if message.options.name:
             ledger.names[message.group, message.options.name] = message
-        if message.options.unique_key:
-            self._unique.setdefault((message.group, message.options.unique_key), []).append(message)
+        if (key := message.options.unique_key) and not (ledger.is_timed(key) and all(self._possible_holders(message))):
+            self._unique.setdefault((message.group, key), []).append(message)
 
     def _send(self, name: OperationId, contents: list[Content], result: Result | None) -> None:
         ledger, added = self.ledger, []
@@ -272,7 +272,7 @@ class Audit:
         return {(holder or message).id for holder in self._possible_holders(message)}
 
     def _possible_holders(self, message: Message) -> list[Message | None]:
-        """None: its key may be free. An exclusive key is held until all the tasks that have taken it have ended."""
+        """None: its key may be free. A key is held until all the tasks that have taken it or wait for it have ended."""
         ledger, unique_ms, key = self.ledger, self.ledger.settings.rules.unique_ms, message.options.unique_key
         holders: list[Message | None] = []
         for holder in reversed(self._unique.get((message.group, key), [])):
@@ -283,9 +283,9 @@ class Audit:
             if not ledger.possible_ends(holder):
                 is_late = 0 < unique_ms <= ledger.now_ms - holder.sent_ms or ledger.settings.fifo
                 ledger.reached["only an exclusive key keeps a task out"] += is_exclusive and is_late
-                return [*holders, holder]
+                return [*holders, holder, *(one for one in holder.key_holders if not one.ends)]
             holders += [] if holder.ends else [holder]
-            if not is_exclusive:
+            if not (is_exclusive or holder.key_holders):
                 break
         return [*holders, None]
 
@@ -350,9 +350,8 @@ class Audit:
         options, brought = former.options, arrival.content.task
         if brought is not None:
             options = TaskOptions(options.priority, name=options.name, reply_to=options.reply_to)
-            if ledger.settings.rules.status_ms or not brought.unmet_unix_ms:  # any other queue only holds it
-                kept = ("after", "unmet_unix_ms", "delay_until_unix_ms", "expires_unix_ms", "unique_key")
-                options = msgspec.structs.replace(options, **{name: getattr(brought, name) for name in kept})
+            kept = ("after", "unmet_unix_ms", "delay_until_unix_ms", "expires_unix_ms", "unique_key")
+            options = msgspec.structs.replace(options, **{name: getattr(brought, name) for name in kept})
         return self._make(identity, arrival.content, options, 0)
 
     def _move(self, count: int, began_unix_ms: int) -> None:

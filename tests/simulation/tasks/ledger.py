@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from itertools import takewhile
 
 from shadowq.protocol.commands import Content, Settings
-from shadowq.protocol.tasks import NO_LIMITS, Action, Limits, TaskOptions
+from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX, NO_LIMITS, Action, Limits, TaskOptions
 
 NEVER_MS = 1 << 62
 GRACE_MS_MAX = 15 * 60_000
@@ -67,7 +67,9 @@ class Message:
     """Certainly, for the rules of retention."""
     may_be_task: bool = False
     may_lack_key: bool = False
-    """Until it is delivered: its exclusive key may have been taken when it was redriven."""
+    """Until it is delivered: its unique key may have been taken when it was redriven."""
+    key_holders: list[Message] = field(default_factory=list)
+    """Those that may have had its key then, or have waited for it."""
     former: Message | None = None
     """The course before this one that had its id."""
     alive_ms: int = 0
@@ -152,6 +154,9 @@ class Ledger:
     def report(self, check: str, text: str) -> None:
         self.findings.setdefault(check, f"{self.name}, entry {self.seq}: {text}")
 
+    def is_timed(self, unique_key: str) -> bool:
+        return self.settings.rules.unique_ms > 0 and not unique_key.startswith(EXCLUSIVE_KEY_PREFIX)
+
     def look_up(self, reference: str, group: str) -> Message | None:
         return self.names.get((group, reference)) or self.messages.get(reference)
 
@@ -162,8 +167,6 @@ class Ledger:
         if message.ends:
             return message.ends
         rules, ends = self.settings.rules, set()
-        if message.may_lack_key:
-            ends.add("dead-lettered")
         if self.may_be_over(message):
             ends |= self._expiries(message)
         if message.in_flight_until_ms <= self.now_ms:
@@ -328,7 +331,11 @@ class Ledger:
                 self.reached["a task is spared for a dependency that came later"] += 1
 
     def is_released(self, message: Message) -> bool:
-        """Whether it certainly waits for no dependency any more, unless one has made it fail."""
+        """Whether it certainly waits for no dependency or key any more, unless a dependency has made it fail."""
+        if message.may_lack_key and not (
+            self.prompt and all(0 < one.ended_seq < self.seq for one in message.key_holders)
+        ):
+            return False
         return all(self.prompt and self._has_ended(one) for one in message.dependencies)
 
     def _has_ended(self, dependency: Dependency) -> bool:

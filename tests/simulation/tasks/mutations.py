@@ -175,8 +175,8 @@ _WORKFLOW_FAULTS = (
     (
         "redrives: dependencies stay behind",
         RESUMING,
-        "after=options.after, ",
-        "",
+        "resumed.after if resumed.unmet_unix_ms else ()",
+        "()",
     ),
     (
         "redrives: their beginning is ignored",
@@ -199,8 +199,8 @@ _WORKFLOW_FAULTS = (
     (
         "empty: a dependency that comes later releases nobody",
         COMPLETION,
-        "index.keys_awaiting(task)",
-        "[task.key]",
+        "index.keys_awaiting(task)):",
+        "[task.key]):",
     ),
     ("status: a task waits for what has failed again", DEPENDENCIES, " and other.unix_ms <= unmet_unix_ms", ""),
     (
@@ -208,12 +208,6 @@ _WORKFLOW_FAULTS = (
         DEPENDENCIES,
         "if state.settings.fifo:  # it would",
         "if False:  # it would",
-    ),
-    (
-        "dead letters: a queue without statuses looks at dependencies",
-        ENQUEUE,
-        "if options.unmet_unix_ms and not state.settings.rules.status_ms else",
-        "if False else",
     ),
     ("status: a dead letter's is forgotten", ENDED, "_redrivable_ms(state, status)) > 0", "0) > 0"),
     ("status: a dependency's is forgotten", ENDED, "status_ms and _may_run(state, reader)", "status_ms and False"),
@@ -251,8 +245,8 @@ _WORKFLOW_FAULTS = (
     ),
     ("redrives: a task brings names", DEPENDENCIES, "Parents(tuple(ids))", "Parents(options.after)"),
     ("redrives: a met dependency comes back", RESUMING, " if not _has_succeeded(index, one)", ""),
-    ("redrives: a delay is lost", RESUMING, "if task.due_ms > now_ms else 0", "if False else 0"),
-    ("redrives: a deadline is lost", RESUMING, "if task.expires_ms <= now_ms:", "if True:"),
+    ("redrives: a delay is lost", RESUMING, "until_ms if until_ms > now_ms else 0", "0"),
+    ("redrives: a deadline is lost", RESUMING, "moves.as_of(options, due_ms,", "moves.as_of(resumed, due_ms,"),
     ("dead letters: a FIFO task fails at once", DEPENDENCIES, "if failure and task.waits_for:", "if False:"),
     (
         "dead letters: a task expires though its dependency is back",
@@ -262,8 +256,13 @@ _WORKFLOW_FAULTS = (
     ),
     ("dead letters: a task expires before its head", RETENTION, "if state.settings.fifo:", "if False:"),
     ("dependencies: a key's holder is ignored", DEPENDENCIES, "if lacks_its_key(state, task, options):", "if False:"),
-    ("redrives: an exclusive key is lost", RESUMING, "options.unique_key.startswith(EXCLUSIVE_KEY_PREFIX)", "False"),
-    ("unique: a holder loses its key for good", ENQUEUE, "if _holder_of(state, *scoped) is not None:", "if False:"),
+    (
+        "redrives: an exclusive key is lost",
+        RESUMING,
+        "options or NO_OPTIONS",
+        "replace(options or NO_OPTIONS, unique_key='')",
+    ),
+    ("unique: a task does not wait for its key", ENQUEUE, "blocks=not state.settings.fifo", "blocks=False"),
     (
         "notices: all of a task have one id",
         COPIES,

@@ -25,6 +25,9 @@ def check_time(ledger: Ledger, message: Message) -> None:
 
 
 def check_dependencies(ledger: Ledger, message: Message) -> None:
+    for holder in message.key_holders if message.may_lack_key else ():
+        if not ledger.possible_ends(holder):
+            ledger.report("unique", f"{message} came while {holder} has its key")
     for one in message.dependencies:
         if not ledger.may_be_met(one):
             ledger.report("dependencies", f"{message} came, but {one.other or 'a missing message'} is not done")
@@ -142,7 +145,7 @@ def possible_states(ledger: Ledger, message: Message | None) -> set[str]:
     earliest_ms, latest_ms = (max(message.due_ms, returns_ms) for returns_ms in message.returns_ms)
     if latest_ms > (now_ms if ledger.prompt else message.sent_ms):
         states.add("delayed")
-    if earliest_ms <= now_ms or message.dependencies:
+    if earliest_ms <= now_ms or message.dependencies or message.may_lack_key:
         states.add("waiting")
     return states
 

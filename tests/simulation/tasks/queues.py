@@ -124,7 +124,7 @@ def draw_workflow_queues(random: Random, tasks: TaskPlan, factor: int) -> list[d
     if random.random() < 0.15:
         del attributes["StatusRetentionSeconds"]
     # only its retention period ends a redriven task whose dependency never comes
-    may_wait = not fifo and {"after", "redrives"} <= {*tasks.features} and "StatusRetentionSeconds" in attributes
+    may_wait = not fifo and {"after", "redrives"} <= {*tasks.features}
     if may_wait or random.random() < 0.3:
         attributes["MessageRetentionPeriod"] = random.choice(("3", "4", "6", "12"))
     if "MessageRetentionPeriod" in attributes:

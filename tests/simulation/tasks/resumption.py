@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from shadowq.protocol.commands import OutboxMessage
-from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX, Action, TaskOptions
+from shadowq.protocol.tasks import Action, TaskOptions
 from tests.simulation.tasks import promises
 from tests.simulation.tasks.evidence import Move
 from tests.simulation.tasks.ledger import Dependency, Ledger, Message
@@ -14,18 +14,11 @@ def check_arrival(ledger: Ledger, former: Message, arrival: OutboxMessage, move:
     keeps_statuses = ledger.settings.rules.status_ms > 0
     if arrival.resumes != keeps_statuses:
         ledger.report("redrives", f"{former} {'keeps' if arrival.resumes else 'loses'} its id")
-    options, key = arrival.content.task or TaskOptions(), former.options.unique_key
-    if options.unique_key != (key if key.startswith(EXCLUSIVE_KEY_PREFIX) else "") and (
-        keeps_statuses or not options.unmet_unix_ms
-    ):
+    options = arrival.content.task or TaskOptions()
+    if options.unique_key != former.options.unique_key:
         ledger.report("redrives", f"{former} has brought the key {options.unique_key!r}")
-    if not keeps_statuses:
-        return
-    if not options.unmet_unix_ms:
-        if not all(map(ledger.may_be_met, former.dependencies)):
-            ledger.report("redrives", f"{former} has left its dependencies behind")
-        if options.after or options.delay_ms or options.delay_until_unix_ms or options.expires_unix_ms:
-            ledger.report("redrives", f"{former} did not wait, but has brought {options}")
+    _check_times(ledger, former, options)
+    if not keeps_statuses or (not options.after and all(map(ledger.may_be_met, former.dependencies))):
         return
     if not (_may_have_waited(ledger, former) and _may_bring(ledger, former, options.after)):
         ledger.report(
@@ -34,24 +27,22 @@ def check_arrival(ledger: Ledger, former: Message, arrival: OutboxMessage, move:
     earliest_ms, latest_ms = (max(move.began_unix_ms, one) for one in ledger.ended_unix_ms(former))
     if not earliest_ms <= options.unmet_unix_ms <= latest_ms:
         ledger.report("redrives", f"{former} forgives failures until {options.unmet_unix_ms}, not {latest_ms}")
-    _check_times(ledger, former, options)
 
 
 def _check_times(ledger: Ledger, former: Message, options: TaskOptions) -> None:
-    """A time stays if it had not passed when the task left."""
+    """A due time stays if it had not passed when the task left. A deadline always stays."""
     earliest_ms, latest_ms = ledger.left_ms(former)
     delays = {former.due_ms + one for one in ledger.unix_offsets_ms if former.due_ms > earliest_ms}
     if options.delay_ms or options.delay_until_unix_ms not in delays | ({0} if former.due_ms <= latest_ms else set()):
         ledger.report("redrives", f"{former} is delayed until {options.delay_until_unix_ms}, not one of {delays}")
-    deadlines = {former.options.expires_unix_ms} if former.deadline_ms[1] > earliest_ms else set()
-    if options.expires_unix_ms not in deadlines | ({0} if former.deadline_ms[0] <= latest_ms else set()):
+    if options.expires_unix_ms != former.options.expires_unix_ms:
         ledger.report("redrives", f"{former} has brought the deadline {options.expires_unix_ms}")
     ledger.reached["a redriven task keeps its delay"] += options.delay_until_unix_ms > 0
     ledger.reached["a redriven task keeps its deadline"] += options.expires_unix_ms > 0
 
 
 def _may_have_waited(ledger: Ledger, former: Message) -> bool:
-    """With tiny budgets, a task learns late that its dependencies have succeeded. One without its key never starts."""
+    """With tiny budgets, a task learns late that its dependencies have succeeded. One may wait for its key."""
     return former.may_lack_key or any(
         not (ledger.prompt and _had_succeeded(ledger, former, one)) for one in former.dependencies
     )
@@ -102,12 +93,9 @@ def link(ledger: Ledger, message: Message, later: list[Message], holders: list[M
             ledger.add_reader(other, message, is_certain=ledger.must_know(other))
         if len(possible) == 1:
             ledger.reached[f"a redriven task's dependency: {min(possible)}"] += 1
-    if any(holders):
-        message.may_lack_key = True
+    if any(holders) and not ledger.is_timed(message.options.unique_key):
+        message.may_lack_key, message.key_holders = not ledger.settings.fifo, [one for one in holders if one]
         ledger.reached["a redriven task finds its key taken"] += all(holders)
-        if all(holders):
-            ledger.end(message, frozenset({"dead-lettered"}))
-            return
     action = ledger.settings.rules.on_failed_dependency
     may_wait = ledger.fails_last(message) and any(one.other and not one.other.ends for one in message.dependencies)
     if action is not Action.RUN and not may_wait and any(possible == {"fails"} for _, possible in ways):

@@ -14,8 +14,8 @@ import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/li
 
 const ACTS = {
   redrive: { done: "redriven", about: "Each goes back to the queue that dead-lettered it." },
-  move: { done: "moved", about: "Each gets a new id and time in the other queue.", needsTarget: true },
-  copy: { done: "copied", about: "Each copy gets a new id and time.", needsTarget: true },
+  move: { done: "moved", about: "Each keeps its options, and gets a new time.", needsTarget: true },
+  copy: { done: "copied", about: "Each copy keeps its options, and gets a new time.", needsTarget: true },
   release: {
     done: "released",
     about: "Each becomes visible now. If a consumer still has it, a second one may get it."
@@ -25,10 +25,11 @@ const ACTS = {
 const LEFT_OUT = {
   in_flight: "in flight, and left alone",
   without_source: "without a queue to go back to",
+  expired: "past their deadline, and left alone",
   gone: "had just left the queue",
 };
 const LATER = "Messages that arrive after the count are left alone.";
-const START = { cursor: "0", held: 0, examined: 0, done: 0, in_flight: 0, without_source: 0, gone: 0 };
+const START = { cursor: "0", held: 0, examined: 0, done: 0, in_flight: 0, without_source: 0, expired: 0, gone: 0 };
 const EXPORT_PAGE_MESSAGES = 1_000;
 const EXPORT_BYTES_MAX = 256 * 2 ** 20;
 const RATES = [...[1, 10, 100, 1_000].map((rate) => [rate, `${number(rate)} per second`]), ["", "No limit"]];
@@ -111,7 +112,16 @@ function Scope({ of, facts }) {
   const none = !Object.values(filters).some(Boolean) && html`<strong>None: every message</strong>`;
   const rate = of.rate && `${number(Number(of.rate))} per second`;
   const where = { Cluster: session.cluster, Queue: of.queue, To: of.to };
-  return html`<${Facts} of=${{ ...where, ...filters, Filter: none, Rate: rate }} />`;
+  return html`<${Facts} of=${{ ...where, ...filters, Filter: none, Rate: rate, "Gives up": of.without }} />`;
+}
+
+// Offers to count again without what a refusal names, or without the deadlines that leave messages out.
+function Consent({ job, steps: { error, place, ended }, changed }) {
+  const lost = /add --without ([a-z-]+)$/.exec(error?.message ?? "")?.[1] ?? (ended && place.expired > 0 && "deadline");
+  const without = [job.without, lost].filter(Boolean).join(",");
+  const next = { ...job, ...newJob(job.queue, job.act), without, bound: undefined, most: undefined, rate: undefined };
+  const count = () => openDialog(html`<${DryRun} key=${without} job=${next} rate=${job.rate ?? ""} changed=${changed} />`);
+  return lost && html`<div class="row"><button class="risky" onClick=${count}>Count again without ${lost}</button></div>`;
 }
 
 // A step whose answer was lost is repeated, even by the browser itself, and then counts only what was left to do.
@@ -163,6 +173,7 @@ function DryRun({ job, title = `${capital(job.act)} messages`, rate: chosen, cha
       ${!job.id && html`<${RateField} rate=${rate} setRate=${setRate} />`}
       <${Progress} steps=${{ ...steps, toggle }} label="Dry run" done="would be ${ACTS[job.act].done}" leave="Cancel"
         last=${start} />
+      <${Consent} job=${{ ...job, rate }} steps=${steps} changed=${changed} />
     <//>`;
 }
 
@@ -198,6 +209,7 @@ export function Act({ job, facts, from, changed }) {
       <${Progress} steps=${steps} label=${capital(job.act)} done=${ACTS[job.act].done} leave=${!steps.ended && "Stop"}
         expected=${job.most}
         last=${{ class: "primary", onClick: closeDialog, children: "Done" }} />
+      ${steps.error && html`<${Consent} job=${job} steps=${steps} changed=${changed} />`}
       ${!steps.ended && html`<small>Stopping loses nothing: the other messages stay where they are.</small>`}
     <//>`;
 }

@@ -139,7 +139,7 @@ def _redrive_tasks(state: State, command: Redrive) -> Redriven:
                 return Redriven(count, DENIED)
             outgoing = state.outbox_message(task, target, redriven=True, began_unix_ms=command.began_unix_ms)
             state.outbox.put(outgoing, state.settings.fifo)
-            completion.end(state, task, Phase.MOVED)
+            completion.end_as_moved(state, task)
             count += 1
     return Redriven(count, _visible(state), through or 1)  # 0 would say that the end was reached
 

@@ -16,7 +16,7 @@ from shadow_nodes.core.machine.checkpoints.btree import Tree
 from shadow_nodes.core.machine.checkpoints.rows import message_from
 from shadow_nodes.core.machine.commands.receiving import received
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.tasks import failures
+from shadow_nodes.core.machine.tasks import failures, resuming
 from shadow_nodes.core.machine.tasks.priority_order import place_of
 from shadow_nodes.core.machine.tasks.task_index import Task
 from shadowq.protocol.attribute_filters import has_attributes
@@ -67,7 +67,8 @@ def browse(state: State, asked: Browse, now_ms: int) -> Browsed:
                 failed = failures.of(state, message) if asked.contents and isinstance(message, Task) else ()
                 read_bytes += len(shown.progress) + failures_bytes(failed)
                 until_unix_ms, consumer = until_ms and until_ms + state.unix_offset_ms, _consumer(message, now_ms)
-                found.append(Found(shown, phase, until_unix_ms, failures=failed, consumer=consumer, place=at))
+                after = isinstance(message, Task) and message.waits_for and resuming.unmet(state.index, message)
+                found.append(Found(shown, phase, until_unix_ms, 0, failed, consumer, at, after or ()))
     if state.has_index:
         state.index.pages.release()
     ended = passed == len(coming) < ahead
@@ -130,7 +131,7 @@ def _phase(message: Message, now_ms: int) -> tuple[Phase, int]:
     if delivery.until_ms > now_ms:
         return Phase.IN_FLIGHT if delivery.number else Phase.DELAYED, delivery.until_ms
     if isinstance(message, Task) and message.phase is Phase.BLOCKED:
-        return Phase.BLOCKED, 0
+        return Phase.BLOCKED, message.due_ms if message.due_ms > now_ms else 0
     if isinstance(message, Task) and message.phase is Phase.DELAYED and message.due_ms > now_ms:
         return Phase.DELAYED, message.due_ms
     return Phase.READY, 0

@@ -8,7 +8,7 @@ Invariant: a task that has left is neither done nor failed. So its dependents wa
 from shadow_nodes.core.machine import log_versions
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks.task_index import Task
-from shadowq.protocol.tasks import BORROWER, TAKEN_ELSEWHERE, Loan, Phase, Status
+from shadowq.protocol.tasks import BORROWER, MOVED_AHEAD, TAKEN_ELSEWHERE, Loan, Phase, Status
 
 KEY_OF_LEFT_TASK = 0
 """No task has it, so nothing ends the wait for it."""
@@ -32,4 +32,4 @@ def loan_of(state: State, task: Task) -> Loan:
 
 
 def has_left(status: Status) -> bool:
-    return status.phase is Phase.MOVED and status.reason == TAKEN_ELSEWHERE
+    return status.phase is Phase.MOVED and status.reason in {TAKEN_ELSEWHERE, MOVED_AHEAD}

@@ -10,13 +10,14 @@ from msgspec.structs import replace
 
 from shadow_nodes.core.machine import dead_letters, fan_out, log_versions
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.tasks import bridge_loans, ended_tasks, priority_order
+from shadow_nodes.core.machine.tasks import bridge_loans, ended_tasks, key_waits, priority_order
 from shadow_nodes.core.machine.tasks.status import look_up, status_of
 from shadow_nodes.core.machine.tasks.task_index import Task, is_placeholder
+from shadowq.protocol import versions
 from shadowq.protocol.commands import Cancel, Items, Refusal
 from shadowq.protocol.history import BY_OPERATOR, Fate
 from shadowq.protocol.limits import VISIBILITY_TIMEOUT_MAX_MS
-from shadowq.protocol.tasks import Action, Phase, Status, releases_dependents
+from shadowq.protocol.tasks import MOVED_AHEAD, Action, Phase, Status, releases_dependents
 
 
 def end(state: State, task: Task, phase: Phase, reason: str = "", result: str = "") -> None:
@@ -50,8 +51,15 @@ def _conclude(state: State, task: Task, phase: Phase, reason: str = "", result: 
     index.progress.pop(key)
     if task.accounted:
         index.failures.pop(key)
-    if task.unique_key and (holder := index.unique.get((task.group_id, task.unique_key))) and holder[0] == key:
-        index.unique.pop((task.group_id, task.unique_key))
+    if task.unique_key:
+        key_waits.release(index, task)
+
+
+def end_as_moved(state: State, task: Task, reason: str = "") -> None:
+    """Since version 7 its dependents do not fail, so that the same move can take them too."""
+    index = state.index
+    is_awaited = state.version >= versions.WHOLE_MOVES and any(map(index.has_dependents, index.keys_awaiting(task)))
+    end(state, task, Phase.MOVED, MOVED_AHEAD if is_awaited else reason)
 
 
 def fail(state: State, task: Task, action: Action, phase_if_dropped: Phase, reason: str) -> None:

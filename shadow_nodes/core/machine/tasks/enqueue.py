@@ -12,8 +12,9 @@ from shadow_nodes.core.machine import log_versions
 from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.machine.backlog.message import FRESH, Message
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.tasks import dependencies, names, priority_order, retention
+from shadow_nodes.core.machine.tasks import dependencies, key_waits, names, priority_order, resuming, retention
 from shadow_nodes.core.machine.tasks.task_index import Task
+from shadowq.protocol import versions
 from shadowq.protocol.commands import Content
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX, NO_LIMITS, NO_OPTIONS, Phase, TaskOptions
@@ -121,12 +122,13 @@ def adopt_visible(state: State) -> None:
 def _options_of(state: State, message: Message) -> TaskOptions:
     """A dead letter asks nothing of its dead-letter queue. Nor does a message from before task mode.
 
-    A queue without statuses only holds a task that has unmet dependencies: see resuming.py.
+    Before version 7, a queue without statuses ignores the options of a task that has unmet dependencies.
     """
     if message.source or message.key < state.index.first_key:
         return NO_OPTIONS
     options = state.table.content(message).task or NO_OPTIONS
-    return options.lasting() if options.unmet_unix_ms and not state.settings.rules.status_ms else options
+    is_ignored = options.unmet_unix_ms and not state.settings.rules.status_ms and state.version < versions.WHOLE_MOVES
+    return resuming.lasting(options) if is_ignored else options
 
 
 def _make_task(state: State, message: Message, batch: dependencies.Batch) -> None:
@@ -145,7 +147,7 @@ def _make_task(state: State, message: Message, batch: dependencies.Batch) -> Non
         task.due_ms, task.delivery = max(task.due_ms, delivery.until_ms), FRESH
     if not state.settings.fifo:
         task.rank = priority_order.rank_of(task.since_ms, options.priority, rules.advantage_ms)
-    if options.after or (options.unique_key and dependencies.lacks_its_key(state, task, options)):
+    if options.after or task.waits_for or (options.unique_key and dependencies.lacks_its_key(state, task, options)):
         batch.append((task, options))
     elif task.delivery.until_ms > state.now_ms:
         task.phase = Phase.IN_FLIGHT
@@ -175,6 +177,10 @@ def _apply_options(state: State, task: Task, options: TaskOptions) -> None:
 
 def _take_unique_key(state: State, task: Task, unique_key: str) -> None:
     index, unique_ms, scoped = state.index, state.settings.rules.unique_ms, (task.group_id, unique_key)
+    if state.version >= versions.WHOLE_MOVES and _holder_of(state, *scoped) is not None:
+        if not index.unique[scoped][2]:  # A key that is held for a time only keeps sends out.
+            key_waits.wait(index, task, unique_key, blocks=not state.settings.fifo)
+        return
     if is_exclusive(state, unique_key):
         unique_ms = 0
         if _holder_of(state, *scoped) is not None:  # it was redriven or adopted: a send is deduplicated before

@@ -47,7 +47,9 @@ def take(state: State, task: Task) -> None:
     Such a value erases the one that it replaces, unless the name is also a unique key and so may return to that one.
     """
     index, scoped = state.index, (task.group_id, task.name)
-    if state.version >= versions.ERASED_VALUES and _is_value(task) and index.unique.get(scoped) is None:
+    is_value = state.version >= versions.ERASED_VALUES and _is_value(task)
+    is_own = is_value and task.id in (task.name, index.names.get(scoped))  # It has come back after its deadline.
+    if is_value and not is_own and index.unique.get(scoped) is None:
         former = status.look_up(state, task.name, task.group_id)
         if isinstance(former, Task):
             if _is_value(former):

@@ -15,9 +15,11 @@ from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import completion, enqueue, lost_messages, priority_order
 from shadow_nodes.core.machine.tasks.task_index import Task
 from shadow_nodes.core.machine.tasks.timers import OUTBOX_FULL_MESSAGES, WORK_PER_ENTRY
+from shadowq.protocol import versions
 from shadowq.protocol.commands import Act, Content, Items, Refusal, Refused, Repair
 from shadowq.protocol.errors import DamagedError
 from shadowq.protocol.history import BY_OPERATOR
+from shadowq.protocol.moves import Property
 from shadowq.protocol.tasks import Phase
 
 
@@ -70,10 +72,19 @@ def _repair_one(state: State, command: Repair, key: int, number: int, content: C
     elif command.act is Act.DELETE:
         completion.end(state, task, Phase.CANCELLED, BY_OPERATOR)
     else:
-        outgoing = state.outbox_message(replace(task, content=content), command.target, redriven=True)
+        without = frozenset(map(Property, command.without))
+        if Property.DEPENDENCIES not in without and _has_earlier_dependency(state, task):
+            return Refusal.NOT_WAITING
+        outgoing = state.outbox_message(replace(task, content=content), command.target, redriven=True, without=without)
         state.outbox.put(outgoing, state.settings.fifo)
-        completion.end(state, task, Phase.MOVED, BY_OPERATOR)
+        completion.end_as_moved(state, task, BY_OPERATOR)
     return None
+
+
+def _has_earlier_dependency(state: State, task: Task) -> bool:
+    """A move goes by key, so it has passed that one over. At the target, the task would wait for it in vain."""
+    awaited = (key for key in task.waits_for if 0 < key < task.key)
+    return state.version >= versions.WHOLE_MOVES and any(state.index.tasks.get(key) is not None for key in awaited)
 
 
 def _passes_over(state: State, task: Task, job: str) -> bool:

@@ -100,4 +100,4 @@ async def test_a_task_remembers_whose_reply_queue_it_has(manager: MemoryManager)
     for creator, owner in (ADMIN, TEAM), (BOB, BOB):
         await replaced_by(manager, creator)
         (checked,) = await manager.queues._task_checks.messages(source, [task], [None], TEAM)
-        assert checked.task.lasting().reply_owner == owner[0].arn
+        assert checked.task.reply_owner == owner[0].arn

@@ -45,7 +45,7 @@ async def test_refused_messages_are_not_counted_as_replayed(monkeypatch) -> None
 
     async def replay() -> None:
         sending = batches.Batches(partial(manager.queues.accept, target, "replay/" + "0" * 16))
-        await _Replay(manager.queues, source, out, sending, Wanted()).run(log, Range(5, 7, math.inf, 1, 7, 0))
+        await _Replay(manager.queues, source, target, out, sending, Wanted()).run(log, Range(5, 7, math.inf, 1, 7, 0))
 
     manager.refusal = Refusal.NO_ROOM
     with pytest.raises(RejectedError, match="nearly full"):
@@ -61,7 +61,8 @@ async def test_refused_messages_are_not_counted_as_replayed(monkeypatch) -> None
 
 async def test_a_replay_needs_the_undos_since_its_first_entry() -> None:
     manager, out, wanted = await start_memory_manager(), Out(), Range(5, 7, math.inf, 1, 7, 0)
-    replay = partial(_Replay, manager.queues, await manager.queues.create_queue("q", {}, {}), out, None, Wanted())
+    queue = await manager.queues.create_queue("q", {}, {})
+    replay = partial(_Replay, manager.queues, queue, queue, out, None, Wanted())
     with pytest.raises(IncompleteError, match="undos in q begins at 1970-01-01T01"):
         await replay(home=Log()).run(Log(), wanted, 1)
     await replay(home=Log(), accepts_gaps=True).run(Log(), wanted, 1)

@@ -1,0 +1,147 @@
+"""Chooses the messages of a replay.
+
+Model: a first reading follows each send through its returns, by an undo or a redrive, to its last fate. A second
+reading meets the sends again, in their order.
+Invariants: a send is replayed once, and never its returns. A task is replayed only if each of its dependencies is done,
+or is replayed too, and then it waits for that one at the target.
+"""
+
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+
+from distribution_manager.admin.operation_log.log_reader import LoggedEntry, MistakeError
+from distribution_manager.admin.operation_log.selection import (
+    REFERENCES_MAX,
+    Arrival,
+    Counts,
+    Courses,
+    Marks,
+    MessageState,
+    Wanted,
+    arrivals,
+    parents_first,
+)
+from distribution_manager.core.etcd.records import number_of
+from shadowq.protocol import moves, reruns
+from shadowq.protocol.commands import Accept, Undo
+from shadowq.protocol.history import BY_OPERATOR, Fate, Identity
+from shadowq.protocol.ids import message_id
+from shadowq.protocol.moves import Consent, Move, Property
+from shadowq.protocol.tasks import NO_OPTIONS, Status, releases_dependents
+
+Place = tuple[int, int]
+"""(shard number, key)"""
+Reference = tuple[str, str]
+"""(id or name, group id)"""
+
+
+class Fates:
+    """The first reading. ``awaited`` has the ids and names that tasks depend on."""
+
+    def __init__(self) -> None:
+        self.awaited: set[Reference] = set()
+        self._courses = defaultdict[int, Courses](Courses)
+        self._arrived = defaultdict[int, Marks](Marks)
+        self._done = defaultdict[int, Marks](Marks)
+        self._returns = defaultdict[int, Marks](Marks)
+        self._away: dict[Identity, Place] = {}
+        self._next: dict[Place, Place] = {}
+
+    def read(self, shard: int, logged: LoggedEntry) -> None:
+        """Raises MistakeError if the range needs too much memory."""
+        self._courses[shard].read(logged)
+        for one in arrivals(logged):
+            self._arrived[shard][one.key] = True
+            self.awaited.update((name, one.content.group_id) for name in (one.content.task or NO_OPTIONS).after)
+            if one.carried is None or one.carried.copy:
+                continue
+            if type(one.command) is Undo:
+                self._next[number_of(one.command.source), one.carried.number] = shard, one.key
+                self._returns[shard][one.key] = True
+            elif type(one.command) is Accept and (former := self._away.pop(one.carried.message_id, None)):
+                self._next[former], self._returns[shard][one.key] = (shard, one.key), True
+        for fate, key, identity, detail in logged.events:
+            if fate is Fate.REMOVED and self._arrived[shard][key]:
+                self._away[identity] = shard, key
+            elif fate is Fate.DELETED and detail != BY_OPERATOR:
+                self._done[shard][key] = True
+        if len(self.awaited) + len(self._away) > REFERENCES_MAX:
+            raise MistakeError(f"over {REFERENCES_MAX:,} messages are awaited, or have left: replay a shorter range")
+
+    def is_return(self, shard: int, arrival: Arrival) -> bool:
+        return type(arrival.command) is Undo or bool(self._returns[shard][arrival.key])
+
+    def of(self, shard: int, key: int) -> tuple[int, bool]:
+        """Return a send's last MessageState, and whether a consumer has finished it then."""
+        while (shard, key) in self._next:
+            shard, key = self._next[shard, key]
+        return self._courses[shard].of(key), bool(self._done[shard][key])
+
+
+@dataclass
+class Choice:
+    """The second reading of one shard. ``describe`` asks the source for tasks that were sent before the range."""
+
+    fates: Fates
+    shard: int
+    wanted: Wanted
+    takes_waiting: bool
+    without: Consent
+    describe: Callable[[list[Reference]], Awaitable[list[Status | None]]]
+    _replayed: dict[Reference, str] = field(default_factory=dict)
+    """This has the id of each awaited task that is replayed."""
+    _is_done: dict[Reference, bool] = field(default_factory=dict)
+    _followers: reruns.Followers = field(default_factory=reruns.Followers)
+
+    async def read(self, logged: LoggedEntry, now_ms: int, counts: Counts) -> list[tuple[Arrival, tuple[str, ...]]]:
+        """Return the entry's chosen sends, each with the ids that it has to wait for. ``counts`` gets the others."""
+        chosen = []
+        for arrival in parents_first([one for one in arrivals(logged, counts) if not self._is_return(one)]):
+            content, (course, is_done) = arrival.content, self.fates.of(self.shard, arrival.key)
+            options, is_chosen = content.task or NO_OPTIONS, False
+            references = [(name, content.group_id) for name in options.after]
+            if not self.wanted.takes(content):
+                pass
+            elif course == MessageState.CANCELLED:
+                counts.cancelled += 1
+            elif course == MessageState.WAITS and not self.takes_waiting:
+                counts.waiting += 1
+            elif moves.is_too_late(Move.REPLAY, options, now_ms, self.without):
+                counts.expired += 1
+            elif references and not await self._can_run(references, has_run=is_done and not _is_dead_letter(arrival)):
+                counts.blocked += 1
+            elif self._followers.is_sent_again(content):
+                counts.followers += 1
+            else:
+                is_chosen = True
+                after = tuple(dict.fromkeys(self._replayed[one] for one in references if one in self._replayed))
+                chosen.append((arrival, after))
+            if self.fates.awaited:
+                self._note(arrival, is_chosen=is_chosen, is_done=is_done)
+        return sorted(chosen, key=lambda one: one[0].number)
+
+    def _is_return(self, arrival: Arrival) -> bool:
+        return self.fates.is_return(self.shard, arrival)
+
+    def _note(self, arrival: Arrival, *, is_chosen: bool, is_done: bool) -> None:
+        """A name refers to the newest task that has it."""
+        own_id, group_id = message_id(*arrival.identity), arrival.content.group_id
+        for one in self.fates.awaited & {(own_id, group_id), ((arrival.content.task or NO_OPTIONS).name, group_id)}:
+            self._is_done[one] = is_done and not _is_dead_letter(arrival)
+            self._replayed.pop(one, None)
+            if is_chosen:
+                self._replayed[one] = own_id
+
+    async def _can_run(self, references: list[Reference], *, has_run: bool) -> bool:
+        if has_run or not moves.holds(Move.REPLAY, Property.DEPENDENCIES, self.without):
+            return True
+        if unknown := [one for one in references if one not in self._is_done]:
+            for one, status in zip(unknown, await self.describe(unknown), strict=True):
+                self._is_done[one] = status is not None and releases_dependents(status)
+        return all(one in self._replayed or self._is_done[one] for one in references)
+
+
+def _is_dead_letter(arrival: Arrival) -> bool:
+    """Its deletion does not mean that it has run."""
+    return arrival.carried is not None and bool(arrival.carried.source) and not arrival.carried.redriven

@@ -1,0 +1,124 @@
+"""Whether an operator's move, copy or redrive would break a promise (shadowq/protocol/moves.py).
+
+Model: the checks scan the queue once, before the act's first step. What changes later is left to the state machine,
+which passes over a message whose predecessor or dependency has stayed (machine/tasks/operator_repairs.py).
+Invariant: a part of a group or workflow moves only if the scans have ended in time, or the operator has consented.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
+
+from distribution_manager.core.etcd.records import QueueMetadata
+from distribution_manager.core.queue_config.regions import why_leaves_regions
+from shadowq.protocol import moves, versions
+from shadowq.protocol.browsing import Filter, Found
+from shadowq.protocol.commands import Summary
+from shadowq.protocol.ids import message_id
+from shadowq.protocol.moves import Consent, ConsentError, Move, Property
+from shadowq.protocol.task_options import STATUS_RETENTION
+from shadowq.protocol.tasks import NO_OPTIONS, Phase
+
+CHECK_SECONDS_MAX = 12.0
+"""Clients wait for 20 seconds."""
+_UPGRADE = "until you run shadowq upgrade --finish"
+_WHOLE = "Select whole groups, with --group or --all"
+
+Scan = Callable[[Filter | None, bool], AsyncIterator[Found]]
+"""It yields the matches of a filter, or of the act for None, with their contents if the second argument is true."""
+
+
+def check_regions(move: Move, source: QueueMetadata, target: QueueMetadata, without: Consent) -> None:
+    """Raises ConsentError."""
+    moves.refuse(move, Property.REGIONS, without, why_leaves_regions(source, target))
+
+
+def check_statuses(move: Move, target: QueueMetadata, without: Consent) -> None:
+    """Call it for a task that has to wait for others at the target. Raises ConsentError."""
+    if STATUS_RETENTION not in target.attributes:
+        reason = f"Tasks wait for others, and {target.name} would forget which are done. Set its {STATUS_RETENTION}"
+        moves.refuse(move, Property.DEPENDENCIES, without, reason)
+
+
+@dataclass
+class MoveChecks:
+    """``target`` is None for a redrive. ``is_partial`` means that the act's filter can split a message group."""
+
+    move: Move
+    queue: QueueMetadata
+    target: QueueMetadata | None
+    without: Consent
+    scan: Scan
+    is_partial: bool
+    _chosen: set[tuple[int, int]] | None = None
+
+    async def run(self, summaries: list[Summary], version: int) -> None:
+        """Raises ConsentError."""
+        has_blocked = STATUS_RETENTION in self.queue.attributes and any(one.delayed for one in summaries)
+        checks_order = self.queue.fifo and self.is_partial and self._is_guarded(Property.ORDER)
+        checks_links = self.move is Move.MOVE and has_blocked and self._is_guarded(Property.DEPENDENCIES)
+        lacks_statuses = self.target is not None and STATUS_RETENTION not in self.target.attributes
+        is_old = version < versions.WHOLE_MOVES and self.move is not Move.COPY
+        try:
+            async with asyncio.timeout(CHECK_SECONDS_MAX):
+                if checks_order:
+                    await self._check_order()
+                    checks_order = False
+                if checks_links:
+                    await self._check_links()
+                    checks_links = False
+                if is_old or (lacks_statuses and (has_blocked or any(one.dead_letters for one in summaries))):
+                    async for one in self.scan(None, True):
+                        self._check_options(one, is_old=is_old)
+        except TimeoutError:
+            reason = f"Queue {self.queue.name} is too long to check that this splits no group. {_WHOLE}"
+            self._refuse(Property.ORDER, reason * checks_order)
+            self._refuse(Property.DEPENDENCIES, reason * (checks_links and self.is_partial))
+
+    def _is_guarded(self, promise: Property) -> bool:
+        return promise in moves.guarded(self.move) and promise not in self.without
+
+    def _refuse(self, promise: Property, reason: str) -> None:
+        moves.refuse(self.move, promise, self.without, reason)
+
+    async def _is_chosen(self, found: Found) -> bool:
+        if self._chosen is None:
+            self._chosen = {(one.shard, one.message.key) async for one in self.scan(None, False)}
+        return (found.shard, found.message.key) in self._chosen
+
+    async def _check_order(self) -> None:
+        """Dead letters that stay may follow later, so a redrive can take the first ones of a group."""
+        previous: dict[tuple[str, str], bool] = {}
+        async for one in self.scan(Filter(), False):
+            group = one.message.source if self.move is Move.REDRIVE else "", one.message.content.group_id
+            is_chosen = await self._is_chosen(one)
+            if previous.get(group, is_chosen) != is_chosen and (is_chosen or self.move is Move.MOVE):
+                reason = f"This takes only a part of the group {group[1]!r}, whose messages could then change order"
+                self._refuse(Property.ORDER, f"{reason}. {_WHOLE}")
+            previous[group] = is_chosen
+
+    async def _check_links(self) -> None:
+        """A node of release 0.6 does not tell what a task waits for."""
+        dependents: dict[tuple[str, bool], str] = {}
+        async for one in self.scan(Filter(phases=(Phase.BLOCKED,)), False):
+            is_taken = await self._is_chosen(one)
+            dependents |= {(parent, is_taken): message_id(*one.message.message_id) for parent in one.waits_for}
+        if not dependents:
+            return
+        async for one in self.scan(Filter(), False):
+            parent, runs = message_id(*one.message.message_id), one.phase is Phase.IN_FLIGHT
+            if child := dependents.get((parent, runs or not await self._is_chosen(one))):
+                remedy = f"That is in flight: pause {self.queue.name}, and let it end" if runs else _WHOLE
+                reason = f"This would separate the task {child} from {parent}, which it waits for. {remedy}"
+                self._refuse(Property.DEPENDENCIES, reason)
+
+    def _check_options(self, found: Found, *, is_old: bool) -> None:
+        options, is_blocked = found.message.content.task or NO_OPTIONS, found.phase is Phase.BLOCKED
+        if self.target is not None and options.after and (is_blocked or options.unmet_unix_ms):
+            check_statuses(self.move, self.target, self.without)
+        if not is_old or found.phase is Phase.IN_FLIGHT:
+            return
+        if found.phase is Phase.DELAYED:
+            raise ConsentError(f"Delayed messages would lose their delay {_UPGRADE}. Or add --state waiting")
+        self._refuse(Property.DEPENDENCIES, f"A workflow could be torn apart {_UPGRADE}" * is_blocked)
+        self._refuse(Property.DEADLINE, f"Tasks would lose their deadline {_UPGRADE}" * bool(options.expires_unix_ms))

@@ -1,0 +1,42 @@
+"""Tasks that come back while another task holds their unique key. Since version 7.
+
+Model: both were accepted as tasks of their own, so both run. The newcomer joins a line, which is a placeholder.
+Whenever the holder ends, in whatever way, the first of the line gets the key in the same step. A standard queue blocks
+those that wait. A FIFO queue does not: its order keeps them apart, and an undo may put one before the holder.
+Invariant: the key is taken for as long as any of them is in the queue.
+"""
+
+from shadow_nodes.core.machine.tasks.task_index import Task, TaskIndex, placeholder
+
+
+def wait(index: TaskIndex, task: Task, unique_key: str, *, blocks: bool) -> None:
+    """The caller saves the task, and links it if it is blocked (dependencies.py)."""
+    line = _line(task.group_id, unique_key)
+    task.unique_key, task.waits_for = unique_key, (line,) * blocks
+    index.dependents.put((line, task.key), True)
+
+
+def release(index: TaskIndex, task: Task) -> None:
+    """The task ends. It leaves the line, or gives its key to the next one, which a release of its own then frees."""
+    scoped = task.group_id, task.unique_key
+    if is_holder := (holder := index.unique.get(scoped)) is not None and holder[0] == task.key:
+        index.unique.pop(scoped)
+    if not (index.dependents.count and index.has_dependents(line := _line(*scoped))):
+        return
+    index.dependents.pop((line, task.key))
+    if not is_holder or (edge := index.dependents.after((line, 0))) is None or edge[0] != line:
+        return
+    heir = index.tasks[edge[1]]
+    index.dependents.pop(edge)
+    index.unique.put(scoped, (heir.key, (heir.session, heir.counter, heir.index), 0))
+    if line in heir.waits_for:
+        turn = placeholder(heir.group_id, f"turn {heir.key}")
+        heir.waits_for = tuple(turn if one == line else one for one in heir.waits_for)
+        index.tasks.put(heir.key, heir)
+        index.dependents.put((turn, heir.key), True)
+        index.releases.put((False, turn), "")
+
+
+def _line(group_id: str, unique_key: str) -> int:
+    """No id or name has a space."""
+    return placeholder(group_id, f"key {unique_key}")

@@ -1,0 +1,208 @@
+"""Replays, moves, copies and redrives keep what a send has promised. The whole service runs on virtual time."""
+
+import json
+
+import pytest
+
+from distribution_manager.service import browser
+from tests.moves.service import REGION, RefusedError, Service
+from tests.moves.virtual_time import virtual_world
+from tests.tasks.client import Queue, bodies
+
+HOUR_S = 3_600
+MOVERS = ["replay", "copy", "move"]
+
+
+class Operator:
+    """It also stands in for boto3's client."""
+
+    def __init__(self, service):
+        self.service = service
+
+    def __getattr__(self, name):
+        return lambda **parameters: self.service.sqs(name.title().replace("_", ""), **parameters)
+
+    def queue(self, *, statuses=True, **attributes):
+        return Queue(self, **{"StatusRetentionSeconds": 86_400} if statuses else {}, **attributes)
+
+    def with_dead_letters(self, **attributes):
+        dead = self.queue(statuses=False, fifo=attributes.get("fifo", False))
+        return self.queue(RedrivePolicy=dead.takes_dead_letters(5), **attributes), dead
+
+    def run(self, verb, source, target=None, name=None, **query):
+        """Return the counts. ``name`` selects tasks by their name."""
+        query |= {"attributes": name and json.dumps({"shadowq.name": [name]})}
+        self.service.wait(0.2)
+        if verb == "replay":
+            query = {"source": source.name, "into": target.name, "waiting": 1} | query
+            start, *_, counts = self.service.admin("POST", "replay", **query)
+            counts = start | counts | {"done": counts["messages"]}
+        else:
+            query |= {"queue": source.name, "act": verb, "to": target and target.name, "job": "job", "bodies": 1}
+            counts, cursor = dict.fromkeys(("done", "expired", "in_flight"), 0), "0"
+            while cursor:
+                (step,) = self.service.admin("POST", "messages", cursor=cursor, **query)
+                counts, cursor = {name: count + step[name] for name, count in counts.items()}, step["cursor"]
+        self.service.wait(0.2)
+        return counts
+
+    def work(self, queue, *, fails=False):
+        """Return the bodies of each receive, until there are none. The consumer ends all that it gets."""
+        rounds = []
+        while messages := queue.receive():
+            rounds.append(bodies(messages))
+            for one in messages:
+                handle = f'fail:{one["ReceiptHandle"]}#{{"error": "no"}}' if fails else one["ReceiptHandle"]
+                queue.delete({"ReceiptHandle": handle})
+            self.service.wait(0.2)
+        return rounds
+
+
+@pytest.fixture
+def you():
+    with virtual_world(0) as loop, Service(loop) as service:
+        yield Operator(service)
+
+
+@pytest.mark.parametrize("verb", MOVERS)
+def test_due_time_deadline_and_unique_key_hold(you, verb):
+    source, target = you.queue(), you.queue(statuses=False)
+    source.send("later", delay_seconds=2 * HOUR_S)
+    you.send_message(QueueUrl=source.url, MessageBody="plain", DelaySeconds=900)
+    source.send("offer", delay_seconds=60, expires_at=int(you.service.now()) + 600)
+    source.send("once", unique_key="k")
+    assert you.run(verb, source, target)["done"] == 4
+    target.send("duplicate", unique_key="k")
+    assert you.work(target) == [["once"]]
+    you.service.wait(HOUR_S)
+    assert you.work(target) == [["plain"]]
+    you.service.wait(HOUR_S)
+    assert you.work(target) == [["later"]]
+
+
+@pytest.mark.parametrize("verb", MOVERS)
+def test_a_workflow_keeps_its_order_and_needs_statuses(you, verb, monkeypatch):
+    monkeypatch.setattr(browser, "MESSAGES_PER_ACCEPT_MAX", 1)
+    source, plain, target = you.queue(), you.queue(statuses=False), you.queue()
+    source.send("charge", name="charge")
+    source.send("mail", after=source.send("ship", after="charge"))
+    with pytest.raises(RefusedError, match=f"StatusRetentionSeconds. To {verb} anyway, add --without dependencies"):
+        you.run(verb, source, plain)
+    assert (you.work(plain), you.run(verb, source, target)["done"]) == ([], 3)
+    assert you.work(target) == [["charge"], ["ship"], ["mail"]]
+
+
+@pytest.mark.parametrize("body", ["charge", "ship"])
+def test_a_move_does_not_split_a_workflow(you, body):
+    source, target = you.queue(), you.queue()
+    source.send("ship", name="ship", after=source.send("charge", name="charge"))
+    with pytest.raises(RefusedError, match=r"would separate the task .* --without dependencies"):
+        you.run("move", source, target, name=body)
+    assert you.run("move", source, target, name=body, without="dependencies")["done"] == 1
+    assert (you.work(target), you.work(source)) == ([[body]], [["charge"]] * (body == "ship"))
+
+
+def test_a_move_does_not_leave_a_running_dependency_behind(you):
+    source, target = you.queue(), you.queue()
+    source.send("ship", after=source.send("charge"))
+    source.receive()
+    with pytest.raises(RefusedError, match="That is in flight"):
+        you.run("move", source, target)
+
+
+def test_a_fifo_group_is_split_only_by_consent(you):
+    (source, dead), target = you.with_dead_letters(fifo=True), you.queue(fifo=True)
+    for body in "abc":
+        source.send(body, "g", name=body)
+    with pytest.raises(RefusedError, match=r"a part of the group 'g'.* --without order"):
+        you.run("move", source, target, name="a")
+    you.work(source, fails=True)
+    with pytest.raises(RefusedError, match="To redrive anyway, add --without order"):
+        you.run("redrive", dead, name="b")
+    assert [
+        you.run("redrive", dead, name="a")["done"],
+        you.run("redrive", dead, name="c", without="order")["done"],
+    ] == [1, 1]
+    assert you.work(source) == [["a", "c"]]
+
+
+@pytest.mark.parametrize("verb", [*MOVERS, "redrive"])
+def test_an_overdue_task_runs_only_by_consent(you, verb):
+    source, dead = you.with_dead_letters()
+    source.send("offer", expires_at=int(you.service.now()) + 60)
+    you.service.wait(HOUR_S)
+    target = None if verb == "redrive" else you.queue()
+    queues = source if verb == "replay" else dead, target
+    counts = you.run(verb, *queues)
+    assert (counts["done"], counts["expired"], you.work(target or source)) == (0, 1, [])
+    assert (you.run(verb, *queues, without="deadline")["done"], you.work(target or source)) == (1, [["offer"]])
+
+
+def test_a_message_move_task_keeps_deadlines_and_tasks_wait_for_their_key(you):
+    source, dead = you.with_dead_letters()
+    source.send("offer", expires_at=int(you.service.now()) + 60)
+    source.send("old", unique_key="k")
+    you.work(source, fails=True)
+    source.send("new", unique_key="k")
+    you.service.wait(HOUR_S)
+    you.start_message_move_task(SourceArn=dead.get("QueueArn"))
+    for _ in range(4):
+        you.service.wait(0.3)
+    you.service.restart(checkpoint=True)
+    (new,) = source.receive()
+    source.delete(new)
+    source.send("duplicate", unique_key="k")
+    assert (new["Body"], you.work(source), you.work(dead)) == ("new", [["old"]], [["offer"]])
+
+
+@pytest.mark.parametrize("verb", MOVERS)
+def test_no_body_leaves_its_regions_without_consent(you, verb):
+    source, target = you.queue(AllowedRegions=REGION), you.queue()
+    source.send("diagnosis")
+    with pytest.raises(RefusedError, match=r"AllowedRegions.* --without regions"):
+        you.run(verb, source, target)
+    assert you.work(target) == []
+    assert you.run(verb, source, target, without="regions")["done"] == 1
+
+
+def test_a_message_move_task_stays_within_the_regions(you):
+    dead, elsewhere = you.queue(AllowedRegions=REGION), you.queue()
+    you.queue(AllowedRegions=REGION, RedrivePolicy=dead.takes_dead_letters())
+    with pytest.raises(RefusedError, match="AllowedExports"):
+        you.start_message_move_task(SourceArn=dead.get("QueueArn"), DestinationArn=elsewhere.get("QueueArn"))
+
+
+@pytest.mark.parametrize("statuses", [False, True])
+def test_a_send_is_replayed_once_and_by_its_last_fate(you, statuses):
+    (source, dead), target = you.with_dead_letters(statuses=statuses), you.queue()
+    source.send("again", name="again")
+    source.send("cancelled", name="cancelled")
+    for _ in range(2):
+        you.work(source, fails=True)
+        you.run("redrive", dead)
+    source.cancel("cancelled")
+    you.work(source)
+    counts = you.run("replay", source, target)
+    assert (counts["done"], counts["cancelled"], you.work(target)) == (1, 1, [["again"]])
+    assert counts["since_ms"] < counts["until_ms"] <= 1000 * you.service.now()
+
+
+def test_a_replay_leaves_out_a_step_whose_dependency_is_not_done(you):
+    (source, _), target = you.with_dead_letters(), you.queue()
+    done = source.send("paid")
+    you.work(source)
+    source.send("step of a failure", name="step", after=source.send("declined"))
+    you.work(source, fails=True)
+    source.send("step of a success", name="step", after=done)
+    counts = you.run("replay", source, target, name="step")
+    assert (counts["blocked"], you.work(target)) == (1, [["step of a success"]])
+
+
+def test_a_resumed_replay_knows_the_dependencies_of_its_first_part(you):
+    source, target = you.queue(), you.queue()
+    parent = source.send("charge")
+    first = you.run("replay", source, target)
+    source.send("ship", after=parent)
+    you.work(source)
+    you.run("replay", source, target, id=first["id"], **{"from": first["next"]})
+    assert you.work(target) == [["charge"], ["ship"]]
