@@ -15,6 +15,7 @@ from distribution_manager.core.queue_config.queue_attributes import ALLOWED_REGI
 from distribution_manager.core.queue_config.task_attributes import COPY_TO
 from shadowq.protocol.dead_letter_queues import regions_in
 from shadowq.protocol.errors import ConfigError
+from shadowq.protocol.moves import Property
 from shadowq.protocol.task_options import KEEP_ORIGINALS, STATUS_RETENTION
 from shadowq_tools.bridge.sqs.endpoint import Endpoint, MissingQueueError, region_of
 from shadowq_tools.bridge.sqs.ends import EndError, UnreachableError, is_fifo
@@ -23,6 +24,8 @@ from shadowq_tools.migration import policies
 
 RESTRICTIONS: Final = (ALLOWED_REGIONS, HISTORY)
 """These attributes of ShadowQ say where messages may be stored, and for how long after their deletion."""
+ATTRIBUTE_OF: Final = {Property.REGIONS.value: ALLOWED_REGIONS}
+"""``--without`` also takes the name that other movers have for this."""
 SETTINGS: Final = (
     *RESTRICTIONS,
     "ContentBasedDeduplication",

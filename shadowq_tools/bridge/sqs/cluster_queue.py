@@ -34,6 +34,9 @@ class ClusterQueue:
         """Raises EndError unless the queue exists, and the bridge has its role."""
         self.send("", [])
 
+    def allowed_regions(self) -> str:
+        return self._call(routes.BRIDGE_QUEUE(self._query)).get("allowed_regions", "")
+
     def depth(self) -> int:
         return self._call(routes.BRIDGE_QUEUE(self._query), DEPTH_SILENCE_S_MAX)["held"]
 

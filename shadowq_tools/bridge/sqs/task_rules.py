@@ -9,17 +9,19 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from shadowq.protocol import moves
+from shadowq.protocol.moves import Move
 from shadowq.protocol.receipt_handles import decode_handle
-from shadowq.protocol.task_options import PROGRESS, InvalidOptionError, options_of
+from shadowq.protocol.task_options import FIELD_OF_ATTRIBUTE, PROGRESS, InvalidOptionError, options_of
 from shadowq.protocol.tasks import NO_OPTIONS, Loan
 from shadowq.protocol.transfers import Message
 
 AFTER: Final = "shadowq.after"
-DELAY: Final = "shadowq.delay-seconds"
 DEADLINE: Final = "shadowq.expires-at"
 FIRST_PROGRESS: Final = "shadowq.first-progress"
 REPLY_TO: Final = "shadowq.reply-to"
 UNIQUE_KEY: Final = "shadowq.unique-key"
+LEFT_BEHIND: Final = [name for name in FIELD_OF_ATTRIBUTE if not moves.carries(Move.BRIDGE, name)]
 
 
 def reason_to_stay(message: Message) -> str:
@@ -38,7 +40,7 @@ def reason_to_stay(message: Message) -> str:
 
 
 def for_target(message: Message, unix_ms: float) -> Message:
-    """Of a message that was just received. If it is overdue, a redrive has lifted its deadline."""
+    """Of a message that was just received. If it is overdue, an operator has lifted its deadline."""
     if not _has_applied_options(message):
         return message
     if progress := _text(message, PROGRESS):  # or the target would start it from the beginning
@@ -47,7 +49,7 @@ def for_target(message: Message, unix_ms: float) -> Message:
             for one in message.attributes
         ]
         message = replace(message, attributes=attributes)
-    return without_options(message, [AFTER, DELAY, UNIQUE_KEY, *([DEADLINE] if _is_overdue(message, unix_ms) else ())])
+    return without_options(message, [*LEFT_BEHIND, *([DEADLINE] if _is_overdue(message, unix_ms) else ())])
 
 
 def reason_for_drop(message: Message, unix_ms: float) -> str:

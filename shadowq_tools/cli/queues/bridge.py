@@ -12,13 +12,17 @@ from threading import Event
 from typing import Any, Final
 
 from shadowq.admin import routes
+from shadowq.client.admin import AdminClient
 from shadowq.outbox.relay import relaying
 from shadowq.protocol.addresses import Address, parse_address
 from shadowq.protocol.errors import ConfigError
+from shadowq.protocol.moves import Move, Property
 from shadowq.telemetry.logs import log_to_stderr
 from shadowq.text.terminal import MISUSED, fail
+from shadowq_tools.bridge.regions import check_regions
 from shadowq_tools.cli.arguments import add_local_command, positive_number, print_result
 from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client, choose_cluster
+from shadowq_tools.cli.confirmation import add_without
 from shadowq_tools.cli.queues.outbox import chosen_database
 from shadowq_tools.cli.queues.sqs_options import add_visibility_option, need_extra, queue_url
 
@@ -36,6 +40,7 @@ def add_commands(commands: Any) -> None:
     text = "a route from QUEUE into the first healthy of these SQS queues; may be repeated"
     add("--to-sqs", type=_to_sqs, action="append", default=[], metavar="QUEUE=URL,...", help=text)
     add_visibility_option(command)
+    add_without(command, Move.BRIDGE)
     either = command.add_mutually_exclusive_group().add_argument
     either("--brokers", metavar="HOST:PORT,...", help="Kafka bootstrap servers")
     text = "dead-letter the messages that a failed bridge left in QUEUE to the queue OTHER, and exit"
@@ -111,8 +116,8 @@ def _check_no_cycle(inbound: list[Pair], outbound: list[Pair], kind: str) -> Non
 
 
 def _divert(options: argparse.Namespace) -> int:
-    if options.inbound or options.outbound:
-        raise ConfigError("--divert runs no bridge: remove --in and --out")
+    if options.inbound or options.outbound or options.without:
+        raise ConfigError("--divert runs no bridge: remove --in and --out" + " and --without" * bool(options.without))
     queue, target = options.divert
     ids = admin_client(options).call(routes.BRIDGE_DIVERT({"queue": queue}, target))
     text = f"{len(ids)} messages go to {target}. Kafka has all or none of a batch: see its records' sqs.message-id"
@@ -165,7 +170,8 @@ def _run_sqs(options: argparse.Namespace) -> int:
 
     log_to_stderr("INFO", LOG_LINES_PER_SECOND, as_text=not options.json)
     rules, stop = Rules(options.visibility_timeout, options.depth_max), Event()
-    routes = checked_routes(options.from_sqs, options.to_sqs, choose_cluster(options).admin(), rules, stop)
+    admin, without = choose_cluster(options).admin(), frozenset(map(Property, options.without))
+    routes = checked_routes(options.from_sqs, options.to_sqs, admin, rules, stop, without=without)
     works = [work for route in routes for work in (*route.work(), route.measure)]
     process.run_routes(routes, works, options.metrics, stop)
     return _print_totals(options, routes)
@@ -180,6 +186,7 @@ def _run_kafka(options: argparse.Namespace) -> int:
     log_to_stderr("INFO", LOG_LINES_PER_SECOND, as_text=not options.json)
     settings = kafka.read_settings(options.kafka_settings) if options.kafka_settings else {}
     brokers, admin, stop = kafka.Kafka(options.brokers, settings), choose_cluster(options).admin(), Event()
+    _check_regions_for_kafka(options, admin)
     rules = from_kafka.InboundRules(options.depth_max, options.refused == "note", options.generation)
     routes = [
         *(from_kafka.Inbound(topic, queue, brokers, admin, stop, rules=rules) for topic, queue in options.inbound),
@@ -190,6 +197,13 @@ def _run_kafka(options: argparse.Namespace) -> int:
     works = [work for route in routes for work in (route.run, route.measure)]
     process.run_routes(routes, [partial(brokers.watch, stop), *works], options.metrics, stop)
     return _print_totals(options, routes)
+
+
+def _check_regions_for_kafka(options: argparse.Namespace, admin: AdminClient) -> None:
+    """Nothing tells where Kafka stores a topic."""
+    for queue, topic in options.outbound:
+        allowed = admin.call(routes.BRIDGE_QUEUE({"queue": queue})).get("allowed_regions", "")
+        check_regions(f"{queue} to topic {topic}", allowed, "", frozenset(map(Property, options.without)))
 
 
 def _print_totals(options: argparse.Namespace, routes: list[Any]) -> int:
