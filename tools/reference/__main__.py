@@ -6,7 +6,7 @@ from importlib import import_module
 
 from tools.reference.markdown import ROOT
 
-GENERATORS = ("admin_api", "commands", "metrics", "python_api", "queue_attributes", "settings")
+GENERATORS = ("admin_api", "commands", "metrics", "moves", "python_api", "queue_attributes", "settings")
 
 
 def pages() -> dict[str, str]:
