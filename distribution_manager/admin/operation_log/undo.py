@@ -8,6 +8,7 @@ Invariant: a shard takes an Undo only if its sender has seen all earlier ones. S
 
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import batched
@@ -83,6 +84,18 @@ class UndoApi(Handlers):
             undo.without, undo.is_whole = without, self._core.env.version >= versions.WHOLE_MOVES
             await undo.run(wanted, rate, dry_run="dry_run" in query)
         return out.response
+
+
+async def _by_time(logs: Mapping[ShardKey, AsyncIterator[LoggedEntry]]) -> AsyncIterator[tuple[ShardKey, LoggedEntry]]:
+    heads, lacking = dict[ShardKey, LoggedEntry](), list(logs)
+    while True:
+        for shard in lacking:
+            with suppress(StopAsyncIteration):
+                heads[shard] = await anext(logs[shard])
+        if not heads:
+            return
+        lacking = [min(heads, key=lambda one: heads[one].entry.unix_ms)]
+        yield lacking[0], heads.pop(lacking[0])
 
 
 @dataclass
@@ -232,12 +245,8 @@ class _Undo:
         )
         if any(one.found or one.has_operator_deletes for one in courses.values()):
             logs = {shard: self._entries(shard, one.after_seq, one.end_seq) for shard, one in self._ranges.items()}
-            heads = {shard: first for shard, log in logs.items() if (first := await anext(log, None))}
-            while heads:
-                shard = min(heads, key=lambda one: heads[one].entry.unix_ms)
-                survey.read(shard, heads.pop(shard))
-                if logged := await anext(logs[shard], None):
-                    heads[shard] = logged
+            async for shard, logged in _by_time(logs):
+                survey.read(shard, logged)
         survey.conclude()
         self._found = survey.counts.messages
         return survey

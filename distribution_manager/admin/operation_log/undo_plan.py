@@ -324,10 +324,14 @@ class Survey:
             )
 
     def _standing_of(self, parent_id: str, step: _Step) -> _Standing:
-        """A dependency that came before all that was read is done, unless the task may still have waited for it."""
-        if (parent := self._steps.get(parent_id)) is not None:
-            return parent.standing
-        return _Standing.DEAD_LETTER if step.may_lack_parents else _Standing.DONE
+        """A dependency that came before all that was read is done, unless the task may still have waited for it.
+
+        A task cannot wait for one that a move has put behind it in their FIFO group.
+        """
+        if (parent := self._steps.get(parent_id)) is None:
+            return _Standing.DEAD_LETTER if step.may_lack_parents else _Standing.DONE
+        is_behind = self.settings.fifo and parent.place > step.place and parent.standing is not _Standing.DONE
+        return _Standing.FAILED if is_behind else parent.standing
 
     def _failed_parents(self, step: _Step) -> set[str]:
         """A task can wait for a dead letter's redrive, unless it would hold up its FIFO group."""
@@ -386,12 +390,9 @@ class Survey:
         return [one for one in step.parents if one not in failed and self._standing_of(one, step) is not _Standing.DONE]
 
     def _waits_of(self, task_id: str) -> list[Wait]:
-        known = (one for one in self._steps[task_id].parents if one in self._steps) if task_id in self._steps else ()
-        return [
-            Wait(task_id, one, self._steps[one].where[1])
-            for one in known
-            if self._steps[one].standing is _Standing.RETURNS
-        ]
+        step = self._steps.get(task_id)
+        returning = [one for one in step.parents if self._standing_of(one, step) is _Standing.RETURNS] if step else []
+        return [Wait(task_id, one, self._steps[one].where[1]) for one in returning]
 
     # --- the third reading
 

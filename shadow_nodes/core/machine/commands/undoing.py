@@ -11,6 +11,7 @@ from itertools import accumulate
 from shadow_nodes.core.machine.commands.sending import accept
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import dependencies, ended_tasks, enqueue, priority_order
+from shadow_nodes.core.machine.tasks.task_index import Task
 from shadow_nodes.core.machine.tasks.timers import WORK_PER_ENTRY
 from shadowq.protocol import versions
 from shadowq.protocol.commands import Reached, Refusal, Refused, Undo
@@ -46,5 +47,11 @@ def _take_old_places(state: State, command: Undo, first_key: int) -> None:
     for key, number in enumerate(dict.fromkeys(highest), first_key):
         if (task := state.index.tasks.get(key)) is not None:
             ended_tasks.forget_outcome(state, task.id)
-            if state.settings.fifo:
+            if state.settings.fifo and not _waits_for_later(state, task, command.place_of(number)):
                 priority_order.put_back(state, task, command.place_of(number))
+
+
+def _waits_for_later(state: State, task: Task, place: int) -> bool:
+    """At that place it would hold up its own dependency for ever. Managers leave such a task out."""
+    awaited = filter(None, map(state.index.tasks.get, task.waits_for))
+    return any(priority_order.place_of(state, one) > place for one in awaited)

@@ -383,6 +383,18 @@ async def test_an_undone_task_does_not_run_after_its_dependency_has_failed(creat
     assert queue.consume() == ["charge", "ship", "mail"]
 
 
+async def test_a_step_is_not_put_before_its_dependency_in_a_fifo_group(create):
+    queue = await create(FIFO | STATUSES)
+    charge = queue.put("charge")
+    queue.put("ship", after=(message_id(*charge),))
+    queue.consume()
+    queue.do(Accept("replay/1", [OutboxMessage(1, charge, Content("charge", group_id="g"), queue.now, "")]))
+    assert (await queue.undo()).blocked == 1
+    assert queue.consume() == ["charge"]
+    await queue.undo(Property.ORDER, until_ms=queue.now - 40)
+    assert queue.consume() == ["ship"]
+
+
 # --- times and keys
 
 

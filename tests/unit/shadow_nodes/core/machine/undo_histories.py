@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from shadowq.protocol.commands import EraseHistory, OutboxMessage, Send, Undo
+from shadowq.protocol.ids import message_id
 from tests.unit.shadow_nodes.core.machine.task_histories import RedriveHistories
 
 
@@ -18,3 +21,20 @@ class UndoHistories(RedriveHistories):
             for place, content in enumerate(command.messages)
         ]
         return Undo("0000000000000007/0", messages, seen_seq=chance.choice((0, self.seq, self.seq)))
+
+
+class WholeUndoHistories(UndoHistories):
+    """The undos also name old places, close groups, and let tasks wait again. Since version 7."""
+
+    def command(self, drawn):
+        command, chance = super().command(drawn), self.chance
+        if not isinstance(command, Undo):
+            return command
+        present, next_key = self.machine.browse(), self.machine.next_numbers[0]
+        ids = [message_id(*one.message_id) for one in [*present, *command.messages]]
+        return replace(
+            command,
+            places={one.number: max(1, next_key - chance.randrange(30)) for one in command.messages},
+            awaited={one.content.group_id: chance.choice((0, 1, one.key)) for one in present[:3]},
+            waits=[(chance.choice(ids), "on its way") for _ in ids[:2]],
+        )

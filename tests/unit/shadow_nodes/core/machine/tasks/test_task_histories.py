@@ -17,11 +17,13 @@ from shadow_nodes.core.machine.tasks import ended_tasks, timers
 from shadow_nodes.core.machine.tasks.task_index import is_placeholder, placeholder
 from shadowq.protocol.browsing import Browse, Cursor, Filter
 from shadowq.protocol.commands import Batch, Entry, Receive, Received, Redrive, Settle, Statuses, Tick, Upgrade
+from shadowq.protocol.history import UNDONE
 from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX, Phase, TaskRules
 from tests.unit.shadow_nodes.core.machine.histories import RETENTION_MS, Histories, dense_steps
 from tests.unit.shadow_nodes.core.machine.machine_driver import RowStore, make_all_contents_large
 from tests.unit.shadow_nodes.core.machine.row_histories import RowHistories
 from tests.unit.shadow_nodes.core.machine.task_histories import RedriveHistories, TaskHistories
+from tests.unit.shadow_nodes.core.machine.undo_histories import WholeUndoHistories
 
 BEGINNING = (0, [(0, 0, ("configure", 2, 0, RETENTION_MS, True, False)), (0, 0, Upgrade(2))], 0, "")
 IDLE_ENTRIES_MAX = 20_000
@@ -60,7 +62,9 @@ def check_index(state: State) -> None:
     in_phase = {phase: [task for task in tasks if task.phase is phase] for phase in Phase}
     ranked = tasks if state.settings.fifo else in_phase[Phase.READY]
     groups = [group for _, group in index.groups.items()]
-    assert dict(index.rankings.items()).keys() == {(task.group_id, task.rank, task.key) for task in ranked}
+    places = {(0, task.rank or task.key) if state.settings.fifo else (task.rank, task.key): task for task in ranked}
+    assert dict(index.rankings.items()).keys() == {(task.group_id, *place) for place, task in places.items()}
+    assert dict(index.returned.items()) == {task.rank: task.key for task in tasks if task.rank and state.settings.fifo}
     assert dict(index.flights.items()).keys() == {(t.delivery.until_ms, t.key) for t in in_phase[Phase.IN_FLIGHT]}
     assert dict(index.delays.items()).keys() == {(task.due_ms, task.key) for task in in_phase[Phase.DELAYED]}
     assert dict(index.dependents.items()).keys() == {(key, task.key) for task in tasks for key in task.waits_for}
@@ -93,14 +97,14 @@ def check_index(state: State) -> None:
 
 
 def check_entry(state: State, entry: Entry, results: list[object], ready: int, delivered: dict[str, int]) -> None:
-    """``delivered``: the greatest key of each group that was received."""
+    """``delivered``: the greatest key of each group that was received. After an undo, keys do not tell the order."""
     for operation, result in zip(entry.operations, results, strict=True):
         assert not (isinstance(result, Statuses) and any(one and one.result_apart for one in result.found))
         if not isinstance(result, Batch) or not isinstance(operation.command, Receive):
             continue
         if operation is entry.operations[0] and not (operation.command.again or operation.command.attempt_id):
             assert ready or not result.messages, "the owner would have answered that the queue is empty"
-        for one in result.messages if state.settings.fifo else ():
+        for one in result.messages if state.settings.fifo and not state.accepted.last_of(UNDONE) else ():
             delivered[one.content.group_id] = max(one.key, delivered.get(one.content.group_id, 0))
     tasks = [task for _, task in state.index.tasks.items()] if state.task_mode else []
     for message in [*state.table.messages.values(), *state.tail, *tasks]:
@@ -111,13 +115,20 @@ def check_entry(state: State, entry: Entry, results: list[object], ready: int, d
 @pytest.mark.parametrize("seeds", SEEDS, ids=str)
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("version", "rows"),
-    [(2, False), (5, False), (6, False), (6, True), (7, True)],
-    ids=["2", "5", "6", "rows", "dated rows"],
+    ("version", "kind"),
+    [
+        (2, None),
+        (5, RedriveHistories),
+        (6, RedriveHistories),
+        (6, RowHistories),
+        (7, RowHistories),
+        (7, WholeUndoHistories),
+    ],
+    ids=["2", "5", "6", "rows", "dated rows", "undos"],
 )
 @pytest.mark.timeout(1200)
 def test_no_answer_depends_on_memory_or_restarts(
-    fifo: bool, version: int, rows: bool, seeds: range, monkeypatch: pytest.MonkeyPatch
+    fifo: bool, version: int, kind: Any, seeds: range, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ended_tasks, "INLINE_RESULT_CHARACTERS_MAX", 1)
     monkeypatch.setattr(ended_tasks, "RECHECK_MS", ended_tasks.DEAD_LETTER_MS_MAX // 3)  # or an idle shard takes long
@@ -133,7 +144,6 @@ def test_no_answer_depends_on_memory_or_restarts(
         monkeypatch.setattr(memory_window, "FIFO_WINDOW_MESSAGES", chance.choice([2, 100]))
         try:
             steady = Machine()
-            kind = RowHistories if rows else RedriveHistories
             history = TaskHistories(fifo, chance) if version < 5 else kind(fifo, chance, steady)
             run(history, steady, (0, [BEGINNING[1][0], (0, 0, Upgrade(version))], 0, ""))
         except Exception as error:
