@@ -6,6 +6,7 @@ Invariant: of all arrivals of one send, only the last can come back, and only if
 """
 
 import enum
+import math
 from array import array
 from bisect import bisect_left
 from collections import defaultdict
@@ -209,7 +210,8 @@ class Survey:
         self._names: dict[int, tuple[str, InShard | None]] = {}
         """The id of the newest task with each name, and which message that is if it comes back."""
         self._nameless: set[InShard] = set()
-        self._unique_keys: set[int] = set()
+        self._unique_keys: dict[int, int] = {}
+        """The place of the first task that comes back with each."""
         self._lost_keys: dict[int, str] = {}
         """The id of the waiting task that has each of those now."""
         self._last_places = defaultdict[_Standing, dict[str, int]](dict)
@@ -302,8 +304,8 @@ class Survey:
         scoped = hash((arrival.content.group_id, unique_key))
         is_held = not unique_ms or unique_key.startswith(EXCLUSIVE_KEY_PREFIX) or arrived_ms + unique_ms > self.now_ms
         if standing is _Standing.RETURNS:
-            self._unique_keys.add(scoped)
-        elif standing in _IN_QUEUE and is_held and scoped in self._unique_keys and type(arrival.command) is not Undo:
+            self._unique_keys.setdefault(scoped, _place(arrival))
+        elif standing in _IN_QUEUE and is_held and _place(arrival) > self._unique_keys.get(scoped, math.inf):
             self._lost_keys[scoped] = message_id(*arrival.identity)
 
     # --- conclusions

@@ -205,6 +205,14 @@ async def test_pages_list_a_group_in_the_order_of_its_delivery(create):
     assert [one.place for one in found] == sorted({one.place for one in found})
 
 
+async def test_a_release_in_steps_reaches_the_messages_behind_an_undone_one(create):
+    queue = await swallowed(create, "a", "b")
+    await queue.undo()
+    for handle in handles(queue.do(Receive(2))):
+        queue.do(Repair(Act.RELEASE, [handle], job="1"))
+    assert queue.summary().in_flight == 0
+
+
 async def test_undone_dead_letters_are_redriven_first(create):
     queue = await create(FIFO)
 
@@ -433,13 +441,17 @@ async def test_a_unique_key_that_is_taken_needs_consent_and_stays_with_its_holde
     assert sorted(queue.consume()) == ["pay", "pay again"]
 
 
-async def test_undone_tasks_with_one_exclusive_key_do_not_block_their_fifo_group(create):
-    queue = await create(FIFO)
-    for body in "ab":
-        queue.put(body, unique_key="shadowq.exclusive:17")
+@pytest.mark.parametrize("attributes", [{}, FIFO], ids=str)
+@pytest.mark.parametrize(("first", "without"), [("a", ()), ("b", (Property.UNIQUE_KEY,))])
+async def test_steps_with_one_key_return_in_two_undos_and_do_not_wait_for_each_other(
+    create, attributes, first, without
+):
+    queue = await create(attributes | STATUSES)
+    for body, after in ("a", ()), ("b", ("a",)):
+        queue.put(body, name=body, after=after, unique_key="shadowq.exclusive:17")
         queue.consume()
-    await queue.undo(body="b")
-    await queue.undo()
+    await queue.undo(Property.ORDER, Property.DEPENDENCIES, body=first)
+    await queue.undo(*without)
     assert queue.consume() == ["a", "b"]
 
 
