@@ -92,21 +92,22 @@ def _relay(world, destination, one, attributes):
     """Speak the relay's protocol. Each batch is sent twice, as after a lost answer."""
 
     def call(after, stamp, new_stamp, rows):
-        batch = {"type": 1, "destination": destination, "source": 7, "rows": rows}
+        batch = {"type": 1, "destination": destination, "source": source, "rows": rows}
         data = msgspec.msgpack.encode(batch | {"after": after, "after_stamp": stamp, "stamp": new_stamp})
         answer = world.service.sqs("Relay", Data=base64.b64encode(data).decode())
         return msgspec.msgpack.decode(base64.b64decode(answer["Data"]))
 
-    if destination not in world.streams:
+    number = int(one.body[1:])
+    source, position = world.streams.pop(destination, (number, 1))
+    if position == 1:
         call(0, 0, 1, [])
-        world.streams[destination] = 1
-    position, row_id = world.streams[destination], f"{int(one.body[1:]):08x}-0000-8000-8000-0000000000ff"
+    row_id = f"{number:08x}-0000-8000-8000-0000000000ff"
     rows = [(position + 1, (row_id, destination, one.body, json.dumps(attributes), one.group))]
     outcomes = [call(position, position, position + 1, rows) for _ in range(2)]
     if outcomes[0]["refused"]:
         raise RefusedError(outcomes[0]["refused"][row_id])
     require(all(one["stored"] == [row_id] for one in outcomes), "a row is stored once", "row", str(outcomes))
-    world.streams[destination] += 1
+    world.streams[destination] = source, position + 1
 
 
 def publish(world, number, *, group="", row=False):

@@ -19,6 +19,7 @@ from distribution_manager.admin.handlers import AdminContext
 from distribution_manager.admin.monitoring.metrics import Metrics
 from distribution_manager.admin.monitoring.readiness import ManagerHealth
 from distribution_manager.admin.operation_log.subscription_replays import run_replays
+from distribution_manager.admin.queues.messages_api import shown_message
 from distribution_manager.admin.replica_inspector import Inspector
 from distribution_manager.coordination.memory_etcd import MemoryCluster, MemoryCoordination
 from distribution_manager.core.etcd import records
@@ -40,6 +41,7 @@ from shadow_nodes.history_retention import HistoryRetention
 from shadow_nodes.storage.memory import MemoryStore
 from shadow_nodes.transfer.catch_up_routes import ReplicaRoutes
 from shadowq.net.cluster_secret import ClusterSecret
+from shadowq.protocol.browsing import Browse, Cursor, Filter
 from shadowq.protocol.ids import SESSION_BITS
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.versions import NEWEST
@@ -175,8 +177,21 @@ class Service:
 
     def version(self, queue):
         """This changes with each entry of the queue's log. It spares the test most listings."""
-        replicas = map(self._node.core.replicas.get, self._manager.directory.queue(queue).shard_keys)
-        return [one and one.log.last.seq for one in replicas]
+        replica = self._replica(queue)
+        return replica and replica.log.last.seq
+
+    def _replica(self, queue):
+        return self._node.core.replicas.get(self._manager.directory.queue(queue).home)
+
+    def listing(self, queue):
+        """Return the rows of ``GET /admin/messages``. Asking for them would take 40 % of the test's time."""
+        replica, found, cursor = self._replica(queue), [], Cursor()
+        if replica is not None and replica.committed.seq < replica.log.last.seq:
+            self._run(_applied(replica))
+        while replica is not None and cursor is not None:
+            page = replica.machine.page(Browse(0, cursor, Filter(), 1_000, True), replica.shard_ms(self._node.now()))
+            found, cursor = found + page.found, page.cursor
+        return [shown_message(one, bodies=True) for one in found]
 
     # --- requests
 
@@ -207,6 +222,11 @@ class Service:
         if lines[-1].get("type") == "failed":
             raise RefusedError(lines[-1]["text"])
         return lines
+
+
+async def _applied(replica):
+    while replica.committed.seq < replica.log.last.seq:  # noqa: ASYNC110 - the time is virtual
+        await asyncio.sleep(0.01)
 
 
 def _text_of(status, body):

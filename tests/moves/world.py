@@ -106,9 +106,7 @@ class World(Model):
     def listing(self, name):
         version = self.service.version(name), self.now() // (UNIT_S // 4)
         if (known := self._listings.get(name)) is None or known[0] != version:
-            (page,) = self.service.admin("GET", "messages", queue=name, bodies=1, limit=1_000)
-            assert page["cursor"] is None, "an example has less than a page of messages"
-            known = self._listings[name] = version, page["messages"]
+            known = self._listings[name] = version, self.service.listing(name)
         return known[1]
 
     def look(self, doing):
