@@ -150,7 +150,7 @@ def receive(world, number, queue, *, most=1, then="hold"):
         world.check_delivery(stay, batch[:place])
     for waiting in (one for one in ready if one not in batch):
         require(len(batch) == most, "what is ready runs", waiting.way, f"{waiting} is not delivered")
-        for stay in batch if queue in world.working and waiting.source is None else ():
+        for stay in batch if waiting.source is None and not waiting.send.group else ():  # Fairness comes first.
             is_in_turn = stay.source or stay.send.priority >= waiting.send.priority
             way = waiting.way if waiting.send.priority > DEFAULT_PRIORITY else stay.way
             require(is_in_turn, "priority", way, f"{stay} is delivered before {waiting.send.body}")
@@ -211,22 +211,23 @@ def statuses(world, number, queue):
     for stay, name in zip(chosen, names, strict=True):
         status, text = json.loads(found[name]), f"{stay} has the status {found[name]}"
         if stay.ended_s < queue.erased_s:
-            require(
-                f"{stay.send.body}." not in found[name] and "result" not in status,
-                "erased is unreadable",
-                "status",
-                text,
-            )
+            is_empty = "failures" not in status and ("result" not in status or _is_input(world, stay))
+            require(is_empty, "erased is unreadable", "status", text)
             world.reached["status: erased"] += 1
         elif not stay.end:
             states = ["in-flight"] if world.is_held(stay) else ["waiting", "delayed"]
             require(status["state"] in states and "result" not in status, "new outcome", stay.way, text)
         elif stay.end in ("done", "cancelled") and stay.ended_s > max(queue.purged_s, queue.forgotten_s):
-            require(
-                (status["state"], status.get("result", "")) == (stay.end, stay.result), "new outcome", stay.way, text
-            )
+            is_new = (status["state"], status.get("result", "")) == (stay.end, stay.result)
+            require(is_new, "new outcome", stay.way, text)
             world.reached[f"status after: {stay.way}"] += 1
     world.look("status")
+
+
+def _is_input(world, parent):
+    """An erasure spares the results that unfinished tasks depend on, and removes them soon after those have ended."""
+    children = (one for one in world.stays if one.queue is parent.queue and parent.send in one.send.parents)
+    return any(one.ended_s > world.now() - UNIT_S // 2 for one in children)
 
 
 def wait(world, number, *, units=1):

@@ -99,6 +99,7 @@ class Dice:
             denies=chance.random() < 0.2,
             short_history=chance.random() < 0.1,
             topic=clients.publish in self._weights,
+            small_limits=chance.random() < 0.4,
         )
 
     def _uses(self, feature, odds=0.4):
@@ -192,7 +193,7 @@ def run_steps(seed, setup, steps):
 
 
 def _run(example, steps_for):
-    with virtual_world(example.seed) as loop, Service(loop) as service:
+    with virtual_world(example.seed) as loop, Service(loop, small=example.setup.small_limits) as service:
         try:
             world = World(service, example.setup)
             example.reached = world.reached

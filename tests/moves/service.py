@@ -4,10 +4,12 @@ Only this file imports the product. It uses nothing that 0.6.0 lacks, so the tes
 """
 
 import asyncio
+import contextlib
 import json
 import logging
 import secrets
 from pathlib import Path
+from unittest.mock import patch
 from urllib.parse import urlencode
 
 from aiohttp import web
@@ -50,11 +52,23 @@ from shadowq.version import VERSION
 from shadowq_dev.cluster import NoMetrics
 from shadowq_dev.local_links import LocalLinks
 from tests.moves.virtual_time import exchange
+from tests.simulation.bounds import bounds
 
 REGION, ACCOUNT = "here", "000000000000"
 CALL_SECONDS_MAX = 60
 DISK = DiskSpace(free=1 << 39, total=1 << 40)
 NODE = NodeSettings(region=REGION, data=Path("unused"), node="node")
+SMALL_BOUNDS = {
+    "window_messages": 4,
+    "refill_messages": 1,
+    "page_messages": 2,
+    "page_items": 3,
+    "checkpoint_rows": 40,
+    "inline_result": 0,
+}
+"""With these, a few messages are a deep backlog on disk."""
+SMALL_BATCHES = ("distribution_manager.admin.operation_log.batches", "distribution_manager.service.browser")
+"""These modules then move two messages at a time."""
 
 
 class RefusedError(Exception):
@@ -87,8 +101,8 @@ class _Errors(logging.Handler):
 class Service:
     """A context manager. Its methods run the loop until they have their answer, and raise the two errors above."""
 
-    def __init__(self, loop):
-        self._loop, self._failures = loop, []
+    def __init__(self, loop, *, small):
+        self._loop, self._failures, self._is_small, self._patches = loop, [], small, contextlib.ExitStack()
         self._store, self._etcd, self._errors = MemoryStore("0" * 16), MemoryCluster(), _Errors(self._failures.append)
         node = records.NodeRecord(node=NODE.node, region=REGION, address=NODE.node, incarnation="0" * 16)
         first = {records.node_key(NODE.node): node, records.CLUSTER_VERSION_KEY: records.ClusterVersion(version=NEWEST)}
@@ -96,12 +110,17 @@ class Service:
 
     def __enter__(self):
         logging.root.addHandler(self._errors)
+        if self._is_small:
+            self._patches.enter_context(bounds(SMALL_BOUNDS))
+            for module in SMALL_BATCHES:
+                self._patches.enter_context(patch(f"{module}.MESSAGES_PER_ACCEPT_MAX", 2))
         self._run(self._start())
         return self
 
     def __exit__(self, *error):
-        logging.root.removeHandler(self._errors)
-        self._loop.run_until_complete(self._stop())
+        with self._patches:
+            logging.root.removeHandler(self._errors)
+            self._loop.run_until_complete(self._stop())
 
     async def _start(self):
         clock, fail = Clock(self._loop.time), lambda error: self._failures.append(repr(error))

@@ -26,6 +26,7 @@ class Setup:
     denies: bool = False
     short_history: bool = False
     topic: bool = False
+    small_limits: bool = False
 
 
 def arn(name, service="sqs"):
