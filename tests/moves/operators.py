@@ -146,9 +146,11 @@ def undo(world, number, queue, *, since=0, until=0, again=False, partial=False, 
         expected.append(world.arrive(stay.copy, queue, "undo", stay, source=stay.source, is_optional=is_optional))
         expected[-1].waives = done.waived
     for stay in _check_count(world, "undo", done, expected):
-        for child in stays if not stay.end and stay.owes("dependencies") else ():
+        for child in (one for one in stays if stay.send in one.send.parents and not stay.end and not stay.source):
             has_run = (child.end == "done" and not child.is_undone) or world.is_held(child)
-            is_ahead = has_run and stay.send in child.send.parents and child.owes("dependencies")
+            if world.is_held(child):
+                child.copy.waived |= done.waived & {"dependencies"}
+            is_ahead = has_run and stay.owes("dependencies") and child.owes("dependencies")
             require(not is_ahead, "dependencies", "undo", f"{stay} is back, although {child.send.body} has run")
         overtaken = [one for one in _later_runs(world, stay) if one.end == "done" or world.is_held(one)]
         for later in overtaken if not stay.end and stay.owes("order") else ():
