@@ -17,6 +17,8 @@ from shadowq.protocol.message_rules import pack_attributes, unpack_attributes
 
 RERUN = "shadowq-rerun"
 """This message attribute has the run, in Unix milliseconds."""
+RESULTS_QUEUE = "celery-results"
+"""After its prefix, this is the name of the queue whose statuses are Celery's results. It keeps no history."""
 TASKS_REMEMBERED_MAX = 1_000_000
 
 

@@ -20,6 +20,7 @@ from shadowq.now import utc_text
 from shadowq.protocol.commands import Configure, ShardKey, decode_entry
 from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS
 from shadowq.protocol.moves import NO_CONSENT, Consent
+from shadowq.protocol.reruns import RESULTS_QUEUE
 from shadowq.protocol.topics import TOPIC_PREFIX, is_topic
 from shadowq_tools.backup.consistent_cut import consistent_cut, effects_in, seq_at
 from shadowq_tools.backup.errors import BackupError, DamagedError
@@ -108,16 +109,19 @@ def make_plan(repository: Repository, wish: Wish) -> Plan:
         if not any(fnmatchcase(queue.name, pattern) for queue in present):
             raise BackupError(deleted.get(pattern) or _where_else(repository, manifest.number, pattern))
     queues = [queue for queue in present if _is_wanted(queue.name, wish)]
-    for queue in queues:
-        if not all(shard in shards for shard in queue.shard_keys):
+    undated = [queue for queue in queues if not all(shard in shards for shard in queue.shard_keys)]
+    for queue in undated:
+        if not queue.name.endswith(RESULTS_QUEUE):
             raise BackupError(
                 f"no backup has the log of queue {queue.name} at that time: choose a backup with --backup "
                 f"({manifest.number} is the next one), or other queues with --queue"
             )
+        shards |= {shard: _at_end(manifest, shard) for shard in queue.shard_keys}
     if at_ms is not None:
         queues = [_record_at(repository, queue, shards[queue.home]) for queue in queues]
     later = list(repository.newest_first(manifest.number, damaged))
     warnings = [*damage, *(one for one in manifest.warnings if _concerns(one, wish))]
+    warnings += [f"{one.name} keeps no history, so it has the results of backup {manifest.number}" for one in undated]
     warnings += _withheld(repository, [one for one in manifest.withheld if _is_wanted(one, wish)])
     warnings += [text for name, text in deleted.items() if _is_wanted(name, wish)]
     if not (present or wish.only_keys):

@@ -479,6 +479,7 @@ def test_a_restored_task_keeps_what_its_send_has_promised(queues: Queues, place:
 
 def test_a_point_in_time_has_the_messages_and_attributes_of_then(queues: Queues, place: Place) -> None:
     queues.create("q", "first")
+    queues.create("shop-celery-results", "result", HistorySeconds="0")
     place.backup("create")
     queues.send("q", "second")
     time.sleep(0.3 + SHARDS_APART_MS_MAX / 1000)  # after a checkpoint, the backup has a snapshot and not the whole log
@@ -486,11 +487,13 @@ def test_a_point_in_time_has_the_messages_and_attributes_of_then(queues: Queues,
     time.sleep(0.3)
     queues.call("purge_queue", "q")
     queues.call("set_queue_attributes", "q", Attributes={"VisibilityTimeout": "7"})
+    queues.call("set_queue_attributes", "shop-celery-results", Attributes={"VisibilityTimeout": "7"})
     queues.create("younger")
     assert "run shadowq backup create first" in place.restore("--at", then, status=1)
     place.backup("create")
     assert place.backup("prune", "--keep-last", 1)["removed"] == [1]
-    assert place.restore("--at", then, "--suffix=-then")["queues"] == {"q-then": 2}
+    assert "keeps no history, so it has the results" in place.restore("--at", then, "--suffix=-then", status=3)
+    assert queues.bodies("shop-celery-results-then") == ["result"]
     assert (queues.bodies("q-then"), queues.bodies("q")) == (["first", "second"], [])
     assert queues.attributes("q-then")["VisibilityTimeout"] == "30"
 

@@ -22,9 +22,10 @@ from shadowq.contrib.queues import REGIONS, Queues, narrowed
 from shadowq.contrib.sqs_client import NoSuchQueueError, RefusedError, SqsClient, UnavailableError
 from shadowq.contrib.threads import batches, in_parallel
 from shadowq.protocol.dead_letter_queues import INHERITED
+from shadowq.protocol.reruns import RESULTS_QUEUE
 from shadowq.v1 import TEXT_BYTES_MAX
 
-QUEUE: Final = "celery-results"
+QUEUE: Final = RESULTS_QUEUE
 VALUE_BYTES_MAX: Final = 4 * 1024 * 1024
 LIFETIMES: Final = ("StatusRetentionSeconds", "UniqueSeconds")
 DEFAULT_LIFETIME_S: Final = 86_400
