@@ -114,6 +114,9 @@ def test_a_chord_waits_for_the_tasks_that_run_again_and_sends_its_body_once_more
     assert bodies_sent(dev) == [["A", "B", "C"], ["a", "b", "C"]]
     body = json.loads(dev.messages("celery")[1]["Body"])["properties"]
     assert (body["shadowq_follows"], body[RUN] > 7) == ("chord", True)
+    assert not app.backend.is_outdated(Context(properties=body))
+    app.backend.reopen_chord(request_of(app, "c"))
+    assert app.backend.is_outdated(Context(properties=body))
 
 
 def test_what_celery_sends_again_does_not_come_back_by_itself():

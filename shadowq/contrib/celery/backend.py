@@ -37,6 +37,8 @@ BACKOFF: Final = Backoff(2, 4)
 OPTIONS: Final = ("region", "global_keyprefix", "result_chord_ordered")
 """Celery itself reads the second. The results of a chord are always in order."""
 EXPIRED: Final = "The chord {} is no longer stored. If it needs more time, raise result_chord_expires."
+ROUND: Final = "shadowq_round"
+"""This property of a chord's body names the chord's run, and the round that has sent the body."""
 CARRIED: Final = "shadowq_chord"
 CARRIED_TASKS_MAX: Final = 200
 """In a transaction, a header of up to so many tasks is not stored, but travels with each in this option of the body."""
@@ -154,10 +156,14 @@ class Backend(KeyValueStoreBackend):
         if run := request.group and self._run_of(request.group, request.chord):
             run.reopen_task(str(request.id))
 
+    def is_outdated(self, request: Any) -> bool:
+        """Return whether this is the body of a chord whose tasks now run again, and will send another."""
+        run_id, round_id = request.properties.get(ROUND) or ("", "")
+        return bool(run_id) and Run(self._store, run_id).round() not in ("", round_id)
+
     def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:
         if request.group and request.id:
-            meta = {"status": state, "result": self.encode_result(result, state), RUN: run_of(request)}
-            part = ensure_bytes(self.encode(meta))
+            part = ensure_bytes(self.encode({"status": state, "result": self.encode_result(result, state)}))
             self._patiently(lambda: self._end_chord_task(request, part, state), request)
 
     def _end_chord_task(self, request: Any, part: bytes, state: str) -> None:
@@ -165,18 +171,18 @@ class Backend(KeyValueStoreBackend):
         run = self._run_of(request.group, body)
         has_failed, is_rerun = state in states.PROPAGATE_STATES, bool(run_of(request))
         header = run and run.end_task(task_id, part, has_failed=has_failed, is_rerun=is_rerun)
-        stored = run.parts(header) if run and header else {}
+        round_id, stored = (run.round(), run.parts(header)) if run and header else ("", {})
         if not all(stored.values()):  # A task has just begun to run again, and will get here too.
             return
         parts = {one: self.decode_result(data) for one, data in stored.items()}
         fails = any(one["status"] in states.PROPAGATE_STATES for one in parts.values())
-        reruns = sum(one.get(RUN, 0) for one in parts.values())
         try:
             if run is None:
                 raise ChordError(EXPIRED.format(request.group))
-            if not (header and run.claim(task_id, fails=fails, reruns=reruns)):
+            if not (header and run.claim(task_id, round_id=round_id, fails=fails)):
                 return
-            body.set(**{FOLLOWS: request.group} | ({RUN: time.time_ns() // 1_000_000} if reruns else {}))
+            later = {RUN: max(run_of(request) + 1, time.time_ns() // 1_000_000)} if round_id else {}
+            body.set(**{FOLLOWS: request.group, ROUND: [run.id, round_id], **later})
             _send_body(body, header, parts)
         except ChordError as error:
             log.error("Chord %r raised: %r", request.group, error)
@@ -185,7 +191,7 @@ class Backend(KeyValueStoreBackend):
                 results.revoke, body.freeze = lambda: None, lambda: results
             self.chord_error_from_stack(body, error)
         if run is not None:  # This is retried by itself, or the body would be sent again.
-            self._patiently(functools.partial(run.close, fails=fails, reruns=reruns))
+            self._patiently(functools.partial(run.close, round_id=round_id, fails=fails))
 
     def _patiently(self, call: Callable[[], Any], request: Any = None) -> Any:
         """``request``: the task whose outcome the call stores."""

@@ -4,7 +4,8 @@ Model: there is no counter, since a task may run twice. Each task stores its *pa
 store is linearizable, so the last one sees them all. Of those that do, one claims the body, under its task's id. If its
 worker dies, the task is delivered again, and still has the claim. A chord that is applied again is a new *run*.
 A failed task may be redriven, so its success replaces its part, and failing the body is a claim of its own.
-An operator may run a task again (reruns.py). That replaces its part, and the new set of parts has claims of its own.
+An operator may run a task again (reruns.py). That removes its part and begins a new *round*, which has claims of its
+own. A body of an earlier round is outdated, so the tasks of one undo usually lead to one run of the body.
 Invariant: every step may be repeated.
 """
 
@@ -69,6 +70,11 @@ class Run:
 
     def reopen_task(self, task_id: str) -> None:
         self.store.delete(self._part_key(task_id))
+        self.store.put(f"{self.id} round", uuid.uuid4().hex.encode())
+
+    def round(self) -> str:
+        """It is empty at first. Parts that are read afterwards are no older than this round."""
+        return self.store.get(f"{self.id} round").decode()
 
     def end_task(self, task_id: str, part: bytes, *, has_failed: bool, is_rerun: bool) -> Header | None:
         """Returns the whole header if all its tasks have ended. A task's first success counts, or else its failure."""
@@ -83,23 +89,20 @@ class Run:
             unchecked = self._added()[len(header) - len(first) :]
         return header
 
-    def claim(self, task_id: str, *, fails: bool, reruns: int) -> bool:
-        """Returns whether this task has to send the body, or to fail it, and then to call ``close``.
-
-        ``reruns`` rises whenever a part is replaced by that of a later run.
-        """
-        prefix = self._prefix(fails, reruns)
+    def claim(self, task_id: str, *, round_id: str, fails: bool) -> bool:
+        """Returns whether this task has to send the body, or to fail it, and then to call ``close``."""
+        prefix = self._prefix(round_id, fails)
         return self.store.claim(f"{prefix} sender", task_id.encode()) and not self.store.get(f"{prefix} closed")
 
     def parts(self, header: Header) -> dict[str, bytes]:
         ids = list(task_ids(header))
         return dict(zip(ids, self.store.get_many([self._part_key(one) for one in ids]), strict=True))
 
-    def close(self, *, fails: bool, reruns: int) -> None:
-        self.store.put(f"{self._prefix(fails, reruns)} closed", b"yes")
+    def close(self, *, round_id: str, fails: bool) -> None:
+        self.store.put(f"{self._prefix(round_id, fails)} closed", b"yes")
 
-    def _prefix(self, fails: bool, reruns: int) -> str:
-        return self.id + " failure" * fails + f" {reruns}" * bool(reruns)
+    def _prefix(self, round_id: str, fails: bool) -> str:
+        return self.id + round_id + " failure" * fails
 
     def _part_key(self, task_id: str) -> str:
         return f"{self.id} part {task_id}"

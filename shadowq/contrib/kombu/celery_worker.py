@@ -139,6 +139,9 @@ class _OwningRequest(_CeleryRequest):
             entry = reruns.stored(backend, self.id)
             if reruns.is_revoked(entry):
                 state.revoked.add(self.id)
+            elif isinstance(backend, Backend) and backend.is_outdated(self._context):
+                self._leases.finish(self._delivery, RETRIED)
+                return False
             elif self._run and PROGRESS not in self._delivery.attributes and entry.get(RUN, 0) < self._run:
                 self._forget_earlier_runs(backend, entry)
         except Exception as error:  # Each backend has errors of its own.
