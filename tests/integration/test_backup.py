@@ -492,7 +492,8 @@ def test_a_point_in_time_has_the_messages_and_attributes_of_then(queues: Queues,
     assert "run shadowq backup create first" in place.restore("--at", then, status=1)
     place.backup("create")
     assert place.backup("prune", "--keep-last", 1)["removed"] == [1]
-    assert "keeps no history, so it has the results" in place.restore("--at", then, "--suffix=-then", status=3)
+    restored = place.restore("--at", then, "--suffix=-then", status=3)
+    assert restored["queues"] == {"q-then": 2, "shop-celery-results-then": 1}
     assert queues.bodies("shop-celery-results-then") == ["result"]
     assert (queues.bodies("q-then"), queues.bodies("q")) == (["first", "second"], [])
     assert queues.attributes("q-then")["VisibilityTimeout"] == "30"

@@ -400,6 +400,7 @@ def test_celery_runs_an_undone_task_again_but_none_that_was_revoked_or_retried(c
         "        raise self.retry(countdown=0)\n"
         "    with open('ledger', 'a') as ledger:\n"
         "        ledger.write('x')\n"
+        "        return ledger.tell()\n"
     )
     command, since = [sys.executable, "-m", "celery", "--app", "shop", "worker", "--pool", "solo"], moment()
     with (
@@ -407,7 +408,8 @@ def test_celery_runs_an_undone_task_again_but_none_that_was_revoked_or_retried(c
         celery.Celery(broker=url, backend=url, set_as_current=False) as app,
     ):
         try:
-            app.send_task("pay", [{"items": [{"of": {"sku": "nested-4711"}}]}]).get(60)
+            paid = app.send_task("pay", [{"items": [{"of": {"sku": "nested-4711"}}]}])
+            assert paid.get(60) == 1
             revoked = app.send_task("pay", ["unwanted"], countdown=3)
             revoked.revoke()
             wait_for(lambda: you.steps("unwanted", "--queue", "shop-celery")[-1] == "shop-celery: revoked", 30)
@@ -415,6 +417,6 @@ def test_celery_runs_an_undone_task_again_but_none_that_was_revoked_or_retried(c
             undo = "undo", "shop-celery", "--since", since
             assert you.result(*undo, "--function", "pay", "--dry-run")["messages"] == 1
             assert you.result(*undo, "--body", "nested-4711")["messages"] == 1
-            wait_for(lambda: (tmp_path / "ledger").read_text() == "xx", 30)
+            wait_for(lambda: app.AsyncResult(paid.id).result == 2, 30)
         finally:
             worker.terminate()
