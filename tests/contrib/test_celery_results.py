@@ -159,6 +159,7 @@ def test_results_stay_in_the_regions_of_a_queue_that_was_made_beforehand(
     wait_for(lambda: queues.attributes(QUEUE, "AllowedRegions"), WAIT_S, "earlier results have followed")
     assert app.send_task("add", [1, 2]).get(WAIT_S) == 3
     assert queues.attributes(QUEUE, "AllowedRegions") == {"AllowedRegions": "dev"}
+    assert "celery" in queues.attributes(QUEUE, "ProtectLike")["ProtectLike"].split(",")
     request = Context(properties={REGIONS_PROPERTY: "elsewhere"})
     with pytest.raises(ImproperlyConfigured, match="another prefix"):
         app.backend.mark_as_done("foreign", 1, request)
