@@ -8,7 +8,9 @@ Invariant: no task is kept for ever unless its worker asks for that, since no cy
 from shadow_nodes.core.machine import dead_letters, log_versions
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import completion
+from shadow_nodes.core.machine.tasks.priority_order import place_of
 from shadow_nodes.core.machine.tasks.task_index import Task
+from shadowq.protocol import versions
 from shadowq.protocol.limits import VISIBILITY_TIMEOUT_MAX_MS
 from shadowq.protocol.tasks import Action, Phase, WorkReport
 
@@ -79,10 +81,12 @@ def _later_beginning_ms(state: State, task: Task) -> int | None:
 
 
 def _has_active_parent(state: State, task: Task) -> bool:
-    """It may have come back behind a placeholder. One that is blocked itself could be part of a cycle."""
+    """It may have come back behind a placeholder. One that is blocked, or that it holds up, may make a cycle."""
     index, parents = state.index, state.index.parents.get(task.key)
-    keys = map(index.keys.get, () if parents is None else parents.ids)
-    return any(key is not None and index.tasks[key].phase is not Phase.BLOCKED for key in keys)
+    back = (index.tasks[key] for key in map(index.keys.get, () if parents is None else parents.ids) if key is not None)
+    if state.settings.fifo and state.version >= versions.WHOLE_MOVES:
+        back = (one for one in back if place_of(state, one) < place_of(state, task))
+    return any(one.phase is not Phase.BLOCKED for one in back)
 
 
 def _may_release(state: State, key: int) -> bool:

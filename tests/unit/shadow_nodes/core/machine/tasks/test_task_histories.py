@@ -14,6 +14,7 @@ from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.machine.checkpoints import btree
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import ended_tasks, timers
+from shadow_nodes.core.machine.tasks.bridge_loans import KEY_OF_LEFT_TASK
 from shadow_nodes.core.machine.tasks.task_index import is_placeholder, placeholder
 from shadowq.protocol.browsing import Browse, Cursor, Filter
 from shadowq.protocol.commands import Batch, Entry, Receive, Received, Redrive, Settle, Statuses, Tick, Upgrade
@@ -67,7 +68,11 @@ def check_index(state: State) -> None:
     assert dict(index.returned.items()) == {task.rank: task.key for task in tasks if task.rank and state.settings.fifo}
     assert dict(index.flights.items()).keys() == {(t.delivery.until_ms, t.key) for t in in_phase[Phase.IN_FLIGHT]}
     assert dict(index.delays.items()).keys() == {(task.due_ms, task.key) for task in in_phase[Phase.DELAYED]}
-    assert dict(index.dependents.items()).keys() == {(key, task.key) for task in tasks for key in task.waits_for}
+    holders = {key for _, (key, _, until_ms) in index.unique.items() if not until_ms}
+    lines = {task.key: placeholder(task.group_id, f"key {task.unique_key}") for task in tasks if task.unique_key}
+    edges = {(key, task.key) for task in tasks for key in task.waits_for if key != KEY_OF_LEFT_TASK}
+    in_line = {(line, key) for key, line in lines.items() if key not in holders}
+    assert edges <= dict(index.dependents.items()).keys() <= edges | in_line
     assert in_phase[Phase.BLOCKED] == [task for task in tasks if task.waits_for]
     assert all(task.phase is Phase.IN_FLIGHT and not task.id for task in tasks if task.cancelled)
     assert index.blocked == len(in_phase[Phase.BLOCKED])
@@ -89,11 +94,13 @@ def check_index(state: State) -> None:
         for key in task.waits_for:
             other = index.tasks.get(key)
             assert other is None or other.id in ids
-            assert not is_placeholder(key) or key in {placeholder(task.group_id, one) for one in ids}
-    holders = {key for _, (key, _, until_ms) in index.unique.items() if not until_ms}
+            awaited = {placeholder(task.group_id, one) for one in (*ids, f"turn {task.key}")}
+            assert not is_placeholder(key) or key in {*awaited, lines.get(task.key)}
     assert holders <= {task.key for task in tasks if task.unique_key}
     if state.version > 4:
-        assert holders >= {task.key for task in tasks if task.unique_key.startswith(EXCLUSIVE_KEY_PREFIX)}
+        lacking = [one for one in tasks if one.unique_key.startswith(EXCLUSIVE_KEY_PREFIX) and one.key not in holders]
+        assert all(index.dependents.get((lines[one.key], one.key)) for one in lacking)
+        assert all(index.unique[one.group_id, one.unique_key][0] in holders for one in lacking)
 
 
 def check_entry(state: State, entry: Entry, results: list[object], ready: int, delivered: dict[str, int]) -> None:
