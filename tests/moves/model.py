@@ -166,7 +166,7 @@ class Model:
 
     def _knows_success(self, stay, parent, until_s=math.inf):
         """Whether the parent has succeeded in a queue of this message, before the message left that queue."""
-        runs = (one for one in self.stays if one.send is parent and one.queue is stay.queue)
+        runs = (one for one in self.stays if one.send is parent and one.queue is stay.queue and not one.source)
         if any(one.end == "done" and not one.is_undone and one.ended_s <= until_s for one in runs):
             return True
         former = stay.previous
@@ -178,6 +178,8 @@ class Model:
         if queue.paused or stay.unmet or self.is_held(stay) or self.is_exhausted(stay) or self.is_late(stay):
             return False
         if not stay.is_released and max(stay.send.due_s, stay.arrived_s + queue.delay_s) > now_s:
+            return False
+        if any(one.send in stay.send.parents for one in self.tasks(queue)):
             return False
         if not stay.has_key and any(one is not stay for one in self.rivals(stay.send, queue)):
             return False
@@ -199,13 +201,13 @@ class Model:
         for stay in stays:
             stay.previous.is_doubtful = True
 
-    def _link(self, stay):
+    def _link(self, stay, arrived):
         """Find the dependencies of a message that has arrived, in both directions."""
         if stay.source is not None:
             return
         tasks = self.tasks(stay.queue)
-        here = {one.send for one in tasks}
-        stay.unmet = {one for one in stay.send.parents if one in here or not self._knows_success(stay, one)}
+        along = {one.send for one in tasks if one in arrived}
+        stay.unmet = {one for one in stay.send.parents if one in along or not self._knows_success(stay, one)}
         if stay.way == "undo":
             for child in tasks:
                 if stay.send in child.send.parents:
@@ -249,7 +251,9 @@ class Model:
         for _ in left:
             for stay in left:
                 others = [*self.ahead_of(stay), *self.rivals(stay.send, queue)]
-                others += [one for one in left if one.send in stay.unmet or (queue.fifo and "order" in one.copy.waived)]
+                others += [
+                    one for one in left if one.send in stay.send.parents or (queue.fifo and not one.owes("order"))
+                ]
                 if excused.intersection(others):
                     excused.add(stay)
         for stay in left:
@@ -278,7 +282,7 @@ class Model:
             if stay.way == "undo":
                 stay.previous.is_undone = True
         for stay in arrived:
-            self._link(stay)
+            self._link(stay, arrived)
         dead_letters = self._explain(missing, strangers, doing)
         for queue, rows in strangers.items():
             for row in rows.values():

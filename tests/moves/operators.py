@@ -144,7 +144,7 @@ def undo(world, number, queue, *, since=0, until=0, again=False, partial=False, 
         if not is_optional:
             certain.add(stay.send)
         expected.append(world.arrive(stay.copy, queue, "undo", stay, source=stay.source, is_optional=is_optional))
-        expected[-1].waives = done.waived
+        expected[-1].waives = done.waived | ({"order"} if has_twin else set())  # Nothing tells which one is back.
     for stay in _check_count(world, "undo", done, expected):
         for child in (one for one in stays if stay.send in one.send.parents and not stay.end and not stay.source):
             has_run = (child.end == "done" and not child.is_undone) or world.is_held(child)
