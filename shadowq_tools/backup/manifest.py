@@ -15,7 +15,7 @@ from shadowq.protocol.node_messages import LOG_START, Position
 
 
 class Snapshot(msgspec.Struct, frozen=True):
-    """``chunks``: objects with rows. ``taken_ms``: the checkpoint was made before this time."""
+    """``chunks``: objects with rows. ``taken_ms``: the checkpoint has no entry after this time."""
 
     checkpoint: Position = LOG_START
     chunks: list[str] = []

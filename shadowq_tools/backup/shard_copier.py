@@ -19,7 +19,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from distribution_manager.admin.backup_messages import BRIEF_BYTES_MAX, LOG_BEGINS_LATER, SNAPSHOTS_MAX, Mark, decode
-from shadow_nodes.core.machine.checkpoints.rows import Kind, decode_session, encode
+from shadow_nodes.core.machine.checkpoints.rows import Kind, decode_header, decode_session, encode
 from shadowq.admin import routes
 from shadowq.admin.backup import CopyQuery, MarkQuery
 from shadowq.client.admin import AdminClient, ClusterError
@@ -150,8 +150,7 @@ class ShardCopier:
             snapshot = self._snapshot_since(node, mark.seq if mark.ended_seq and copy is None else 0)
         mark = self._mark()
         mark = replace(mark, nodes=list(dict.fromkeys([node, *mark.nodes])))  # that one keeps its log for us
-        if snapshot.checkpoint != LOG_START:
-            snapshot, self.took_snapshot = replace(snapshot, taken_ms=mark.unix_ms), True
+        self.took_snapshot |= snapshot.checkpoint != LOG_START
         if copy is not None and snapshot.checkpoint.seq > copy.snapshots[-1].checkpoint.seq:
             copy = self._continued(replace(copy, snapshots=[*copy.snapshots, snapshot]), mark)
         copy = copy or self._continued(ShardCopy([snapshot], last=snapshot.checkpoint), mark)
@@ -256,12 +255,15 @@ class ShardCopier:
             raise BrokenStreamError(f"not the header of a snapshot of {self.shard}")
         if head.checkpoint.seq < least_seq:
             return None
-        chunks, total_bytes = [], 0
+        chunks, total_bytes, taken_ms = list[str](), 0, 0
         for rows, size_bytes in in_stable_chunks(map(_without_results, _read_rows(read))):
+            if not chunks:
+                header = decode_header(rows[0][2])
+                taken_ms = header.now_ms + header.unix_offset_ms
             chunks.append(self._writer.add(rows))
             total_bytes += size_bytes
             self._work.advance(0, size_bytes)
-        return Snapshot(head.checkpoint, chunks, total_bytes)
+        return Snapshot(head.checkpoint, chunks, total_bytes, taken_ms)
 
 
 def in_stable_chunks(rows: Iterable[Row]) -> Iterator[tuple[list[Row], int]]:

@@ -499,6 +499,14 @@ def test_a_point_in_time_has_the_messages_and_attributes_of_then(queues: Queues,
     assert queues.attributes("q-then")["VisibilityTimeout"] == "30"
 
 
+def test_an_idle_queue_without_history_does_not_stop_a_restore_to_a_time(queues: Queues, place: Place) -> None:
+    queues.create("q", "first", HistorySeconds="0")
+    time.sleep(0.3 + SHARDS_APART_MS_MAX / 1000)  # The snapshot must be older than the time.
+    then = datetime.now(UTC).isoformat()
+    place.backup("create")
+    assert place.restore("--at", then, "--as", "old")["queues"] == {"old": 1}
+
+
 @pytest.mark.parametrize("early", ["jobs", "dead"])
 def test_a_dead_letter_that_moves_between_the_copies_of_its_two_queues_is_there_once(
     cluster: LocalCluster, queues: Queues, place: Place, monkeypatch: pytest.MonkeyPatch, early: str
