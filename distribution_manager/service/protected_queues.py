@@ -65,7 +65,8 @@ class ProtectedQueues(HonouredSettings):
             self.check_schedules_stay(before if name == after.name else self.followers.queue(name), record)
         if asker is not None:
             self._check_new_pairs(before, after, planned, asker)
-        return planned.planned[after.name]
+        record = planned.planned[after.name]  # A keeper may not fit its source's shadows yet, so the sweep adds them.
+        return replace(record, shadow_factor=min(record.shadow_factor, after.shadow_factor))
 
     async def protected_new(self, wanted: QueueMetadata, asker: Asker | None) -> QueueMetadata:
         """Run ``protected`` for a new queue. If the queue exists, the call changes nothing, and is not refused."""

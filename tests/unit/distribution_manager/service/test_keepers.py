@@ -91,6 +91,13 @@ async def test_a_keeper_follows_its_source_through_restores(manager: MemoryManag
         await queues.change_queue(keeper, INTERNAL, {"HistorySeconds": "60"})
 
 
+async def test_a_keeper_is_made_although_its_source_wants_more_regions_than_there_are(manager: MemoryManager) -> None:
+    source = await manager.queues.create_queue("q", {}, {})
+    await manager.queues.edit_record(source, lambda record: replace(record, shadow_factor=6))
+    await create_keeper(manager.queues, manager.find("q"))
+    assert manager.find(keeper_name(source)).shadow_factor == 2
+
+
 async def test_what_a_sweep_would_undo_is_refused(manager: MemoryManager) -> None:
     queues = manager.queues
     source = await queues.create_queue("q", {}, {})
