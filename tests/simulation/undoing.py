@@ -246,7 +246,7 @@ class UndoingWorld(World):
 
     async def _replay(self, target, queue, call):
         last_seq, sending = self._last_seqs[queue.name], batches.Batches(partial(call.accept, target, "replay/1"))
-        replay = _Replay(call, queue, call, sending, Wanted(), takes_waiting=True)
+        replay = _Replay(call, queue, target, call, sending, Wanted(), takes_waiting=True)
         await replay.run(call.reader(queue), Range(1, last_seq, math.inf, 1, last_seq, 0))
 
     def _why_not(self):

@@ -102,6 +102,29 @@ def test_a_move_does_not_split_a_workflow(you, body):
     assert (you.work(target), you.work(source)) == ([[body]], [["charge"]] * (body == "ship"))
 
 
+def test_a_dependency_that_is_moved_away_and_back_releases_its_dependents(you):
+    queue, other = you.queue(), you.queue()
+    queue.send("charge", name="charge")
+    queue.send("ship", after="charge")
+    you.run("move", queue, other, name="charge", without="dependencies")
+    queue.send("mail", after="charge")
+    you.run("move", other, queue)
+    assert you.work(queue) == [["charge"], ["ship", "mail"]]
+
+
+def test_a_workflow_with_an_undone_task_is_moved_away_and_back(you, monkeypatch):
+    monkeypatch.setattr(browser, "MESSAGES_PER_ACCEPT_MAX", 1)
+    queue, other = you.queue(), you.queue()
+    queue.send("charge", name="charge")
+    queue.send("ship", after="charge")
+    queue.delete(*queue.receive())
+    you.service.wait(0.2)
+    you.service.admin("POST", "undo", queue=queue.name, since_ms=1)
+    you.run("move", queue, other)
+    you.run("move", other, queue, rate=5)
+    assert you.work(queue) == [["charge"], ["ship"]]
+
+
 def test_a_move_does_not_leave_a_running_dependency_behind(you):
     source, target = you.queue(), you.queue()
     source.send("ship", after=source.send("charge"))

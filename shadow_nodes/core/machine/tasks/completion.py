@@ -12,7 +12,7 @@ from shadow_nodes.core.machine import dead_letters, fan_out, log_versions
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import bridge_loans, ended_tasks, key_waits, priority_order
 from shadow_nodes.core.machine.tasks.status import look_up, status_of
-from shadow_nodes.core.machine.tasks.task_index import Task, is_placeholder
+from shadow_nodes.core.machine.tasks.task_index import MAY_RETURN, Task, is_placeholder
 from shadowq.protocol import versions
 from shadowq.protocol.commands import Cancel, Items, Refusal
 from shadowq.protocol.history import BY_OPERATOR, Fate
@@ -123,4 +123,6 @@ def _tell_others(state: State, task: Task, status: Status) -> None:
         failure = "" if releases_dependents(status) else f"dependency {task.name or task.id}: {status.phase.text}"
         for key in filter(index.has_dependents, index.keys_awaiting(task)):
             index.releases.put((bool(failure), key), f"{task.id} {failure}" if is_placeholder(key) else failure)
+    elif status.reason == MOVED_AHEAD and status.phase is Phase.MOVED and index.has_dependents(task.key):
+        index.releases.put((False, task.key), MAY_RETURN + task.id)
     ended_tasks.keep(state, status)

@@ -11,8 +11,18 @@ task, and managers refuse a batch with a cycle. Placeholders may form one, which
 from shadow_nodes.core.machine import log_versions
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import bridge_loans, completion, priority_order, retention, status
-from shadow_nodes.core.machine.tasks.task_index import Parents, Task, is_placeholder, placeholder
-from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX, Action, Phase, Status, TaskOptions, releases_dependents
+from shadow_nodes.core.machine.tasks.task_index import MAY_RETURN, Parents, Task, is_placeholder, placeholder
+from shadowq.protocol import versions
+from shadowq.protocol.history import BY_OPERATOR
+from shadowq.protocol.tasks import (
+    EXCLUSIVE_KEY_PREFIX,
+    MOVED_AHEAD,
+    Action,
+    Phase,
+    Status,
+    TaskOptions,
+    releases_dependents,
+)
 
 Batch = list[tuple[Task, TaskOptions]]
 """Tasks that have just arrived, and have dependencies or lack their keys."""
@@ -50,6 +60,8 @@ def _wait_for_all(state: State, task: Task, options: TaskOptions) -> str:
             failure = f"dependency {reference}: missing"
         elif isinstance(other, Task):
             _wait_for(state, task, other.key)
+        elif _may_be_moved_back(state, other, options):
+            _wait_for(state, task, placeholder(task.group_id, ids[-1]))
         elif bridge_loans.has_left(other):
             task.waits_for += (bridge_loans.KEY_OF_LEFT_TASK,)
         elif not releases_dependents(other):
@@ -70,6 +82,14 @@ def _comes_later(other: Task | Status | None, task: Task, unmet_unix_ms: int) ->
     if isinstance(other, Task):
         return other.key > task.key
     return other is None or (other.phase is Phase.DEAD_LETTERED and other.unix_ms <= unmet_unix_ms)
+
+
+def _may_be_moved_back(state: State, other: Status, options: TaskOptions) -> bool:
+    """A move goes by key, so it brings a dependency that was undone or redriven after its dependents."""
+    if other.phase is not Phase.MOVED or state.version < versions.WHOLE_MOVES:
+        return False
+    is_moved_too = options.unmet_unix_ms > 0 and not state.settings.fifo and other.reason in {"", BY_OPERATOR}
+    return is_moved_too or other.reason == MOVED_AHEAD
 
 
 def _wait_for(state: State, task: Task, key: int) -> None:
@@ -119,7 +139,10 @@ def release_one(state: State, *, has_room: bool) -> None:
     index.dependents.pop(edge)
     task = index.tasks[edge[1]]
     task.waits_for = tuple(other for other in task.waits_for if other != key)
-    if is_placeholder(key):  # only now is it known which task the placeholder stood for
+    if failure.startswith(MAY_RETURN):
+        _wait_for(state, task, placeholder(task.group_id, failure.removeprefix(MAY_RETURN)))
+        failure = ""
+    elif is_placeholder(key):  # only now is it known which task the placeholder stood for
         message_id, _, failure = failure.partition(" ")
         if index.ended.get(message_id) is not None:
             index.readers.put((message_id, task.id), True)

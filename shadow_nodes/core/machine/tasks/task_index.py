@@ -19,6 +19,8 @@ from shadowq.protocol.value import Value
 
 TEXTS_PER_PAGE_MAX = 16
 """Progress and results are long."""
+MAY_RETURN = "may return: "
+"""In ``releases``, before the id of a task that was moved. Its dependents go on to wait under its placeholder."""
 
 FORMER_TREES = {2: 19, 3: 20, 4: 20, 5: 23, 6: 25}
 """How many trees the index had at each version."""
