@@ -31,7 +31,7 @@ def send(world, number, queue, *, row=False, after=(), by_name=False, due="", de
     now_s, one = world.now(), Send(f"m{number}", **promises)
     parents = {stay.send: stay for stay in world.stays if stay.queue is queue and stay.row and stay.source is None}
     parents = [stay for sent, stay in parents.items() if sent.body in after and sent.group == one.group]
-    parents = [stay for stay in parents if queue.keeps_statuses and not _has_twin(world, stay)]
+    parents = [stay for stay in parents if queue.keeps_statuses and not world.has_twin(stay)]
     one.parents = tuple(stay.send for stay in parents)
     one.due_s = now_s + (3 * UNIT_S // 2 if due else queue.delay_s)
     units = deadline + (2 if due else bool(queue.delay_s))
@@ -65,10 +65,6 @@ def send(world, number, queue, *, row=False, after=(), by_name=False, due="", de
     stay = world.arrive(Copy(one), queue, "row" if row else "send", is_optional=bool(rivals))
     if stay in world.look("send") and holders:
         require(False, "unique key", holders[0].way, f"{stay} is stored beside {holders[0].send.body}")
-
-
-def _has_twin(world, stay):
-    return any(one.send is stay.send and one.queue is stay.queue and one.copy is not stay.copy for one in world.stays)
 
 
 def _reference(world, parent, child, by_name):
@@ -191,12 +187,13 @@ def _finish(world, number, stay, then):
 
 def cancel(world, number, queue, *, body):
     stay = world.find(queue, body)
-    if stay is None or not queue.keeps_statuses or _has_twin(world, stay):
+    if stay is None or not queue.keeps_statuses or world.has_twin(stay):
         return
     try:
         world.sqs("DeleteMessage", queue, ReceiptHandle=f"cancel:{stay.row['id']}")
     except RefusedError as error:
-        require(world.is_held(stay), "a refusal is justified", f"cancel after {stay.way}", f"{stay}: {error}")
+        is_right = world.is_held(stay) or world.is_late(stay)
+        require(is_right, "a refusal is justified", f"cancel after {stay.way}", f"{stay}: {error}")
     else:
         world.end(stay, "cancelled")
     world.look("cancel")
@@ -204,7 +201,7 @@ def cancel(world, number, queue, *, body):
 
 def statuses(world, number, queue):
     """A status shows the task's latest run, and nothing that was erased."""
-    latest = {one.row["id"]: one for one in world.stays if one.queue is queue and one.row and not _has_twin(world, one)}
+    latest = {one.row["id"]: one for one in world.stays if one.queue is queue and one.row and not world.has_twin(one)}
     chosen = list(latest.values())[-STATUSES_PER_CALL:] if queue.keeps_statuses else []
     names = [f"Status.{one.row['id']}" for one in chosen]
     found = world.sqs("GetQueueAttributes", queue, AttributeNames=names)["Attributes"] if names else {}

@@ -95,9 +95,11 @@ class Stay:
     previous: Stay | None = None
     source: Queue | None = None
     unmet: set[Send] = field(default_factory=set)
+    linked: set[Send] = field(default_factory=set)
     aliases: set[str] = field(default_factory=set)
     waives: set[str] = field(default_factory=set)
     is_optional: bool = False
+    is_orphan: bool = False
     is_doubtful: bool = False
     has_key: bool = False
     is_released: bool = False
@@ -113,6 +115,12 @@ class Stay:
     @property
     def send(self):
         return self.copy.send
+
+    @property
+    def latest_due_s(self):
+        """A queue with DelaySeconds may also delay what is moved into it."""
+        former_s = self.previous.latest_due_s if self.previous else self.send.due_s
+        return max(former_s, self.arrived_s + self.queue.delay_s)
 
     def owes(self, promise):
         return self.source is None and promise not in self.copy.waived
@@ -161,6 +169,11 @@ class Model:
         same = (one for one in self.tasks(queue) if (one.send.group, one.send.key) == (send.group, send.key))
         return [one for one in same if send.key and (self.is_held(one) or not self.is_late(one))]
 
+    def has_twin(self, stay):
+        """Whether another copy of its send has been in its queue. The two may have the same id."""
+        same = (one for one in self.stays if one.send.body == stay.send.body and one.queue is stay.queue)
+        return any(one.copy is not stay.copy for one in same)
+
     def has_succeeded(self, send):
         return any(one.send is send and one.end == "done" and not one.is_undone for one in self.stays)
 
@@ -177,7 +190,7 @@ class Model:
         queue, now_s = stay.queue, self.now()
         if queue.paused or stay.unmet or self.is_held(stay) or self.is_exhausted(stay) or self.is_late(stay):
             return False
-        if not stay.is_released and max(stay.send.due_s, stay.arrived_s + queue.delay_s) > now_s:
+        if not stay.is_released and stay.latest_due_s > now_s:
             return False
         if any(one.send in stay.send.parents for one in self.tasks(queue)):
             return False
@@ -206,8 +219,11 @@ class Model:
         if stay.source is not None:
             return
         tasks = self.tasks(stay.queue)
-        along = {one.send for one in tasks if one in arrived}
+        former, along = stay.previous, {one.send for one in tasks if one in arrived}
+        along &= set() if former is None else former.linked if stay.way == "replay" else former.unmet
         stay.unmet = {one for one in stay.send.parents if one in along or not self._knows_success(stay, one)}
+        stay.linked = set(stay.send.parents if former is None else stay.unmet)
+        stay.is_orphan = not stay.unmet <= {one.send for one in tasks}
         if stay.way == "undo":
             for child in tasks:
                 if stay.send in child.send.parents:
@@ -247,7 +263,7 @@ class Model:
         """After good consumers have had all the time, only what waits for a missing dependency may be left."""
         left = self.live(queue)
         here = {one.send for one in left}
-        excused = {one for one in left if one.unmet - here}
+        excused = {one for one in left if one.unmet - here or (queue.fifo and one.is_orphan and one.unmet)}
         for _ in left:
             for stay in left:
                 others = [*self.ahead_of(stay), *self.rivals(stay.send, queue)]

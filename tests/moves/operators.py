@@ -137,7 +137,7 @@ def undo(world, number, queue, *, since=0, until=0, again=False, partial=False, 
     expected, is_known = [], lambda one: one.arrived_s > queue.forgotten_s and not one.is_undone
     certain = {one.send for one in stays if one.end in ("", "done") and is_known(one)} - {one.send for one in chosen}
     for stay in sorted(chosen, key=lambda one: one.rank):
-        has_twin = any(one.send is stay.send and one.copy is not stay.copy for one in stays)
+        has_twin = world.has_twin(stay)
         is_late = world.is_late(stay) and "deadline" not in done.waived
         is_blocked = stay.source is None and not certain.issuperset(stay.send.parents)
         is_optional = has_twin or is_late or is_blocked or stay.arrived_s < queue.erased_s or stay.is_doubtful
@@ -202,14 +202,14 @@ def replay(world, number, queue, into, *, since=0, until=0, waiting=False, parti
             has_returned
             or last.end == "moved"
             or first.arrived_s < queue.forgotten_s
-            or any(one.send is send and one.copy is not first.copy for one in world.stays if one.queue is queue)
+            or world.has_twin(first)
             or (send.deadline_s < world.now() and "deadline" not in done.waived)
             or (not certain.issuperset(send.parents) and "dependencies" not in done.waived)
         )
         if not is_optional:
             certain.add(send)
         expected.append(world.arrive(Copy(send, set(last.copy.waived)), into, "replay", last, is_optional=is_optional))
-        expected[-1].waives = done.waived
+        expected[-1].waives = done.waived | ({"order"} if has_returned or world.has_twin(first) else set())
     _check_count(world, "replay", done, expected)
 
 
@@ -266,11 +266,10 @@ def _take(world, number, queue, into, *, wanted, manner):
     body, only_group = wanted
     act, chosen = "move" if into else "redrive", _takeable(world, queue, body, only_group)
     target = into or next(one for one in world.working if one.dead is queue)
-    risks = _risks(world, chosen, queue, target) - (set() if into else {"regions"})
-    free = [one for one in chosen if one.send.deadline_s > world.now()]
-    if queue.fifo and {one.send.group for one in chosen} & {
-        one.send.group for one in world.live(queue) if one not in free
-    }:
+    matches = [one for one in world.live(queue) if _matches(one.send, body, only_group)]
+    risks = _risks(world, matches, queue, target) - (set() if into else {"regions"})
+    staying = [one for one in world.live(queue) if one not in chosen or one.send.deadline_s < world.now()]
+    if queue.fifo and {one.send.group for one in matches} & {one.send.group for one in staying}:
         risks.add("order")
     command = _stepped(world, number, act, queue, to=into and into.name, **_filter(body, only_group))
     if done := _operate(world, act, command, risks, manner):
