@@ -11,7 +11,12 @@ from distribution_manager.access.ineffective_denies import ineffective_denies
 from distribution_manager.access.policy_conditions import PolicyError
 from distribution_manager.core.queue_config.history_attributes import HISTORY
 from distribution_manager.core.queue_config.pause_attributes import PAUSE_SETTINGS, PAUSED
-from distribution_manager.core.queue_config.queue_attributes import ALLOWED_REGIONS, SHADOW_FACTOR, TAGS
+from distribution_manager.core.queue_config.queue_attributes import (
+    ALLOWED_EXPORTS,
+    ALLOWED_REGIONS,
+    SHADOW_FACTOR,
+    TAGS,
+)
 from distribution_manager.core.queue_config.task_attributes import COPY_TO
 from shadowq.protocol.dead_letter_queues import regions_in
 from shadowq.protocol.errors import ConfigError
@@ -28,6 +33,7 @@ ATTRIBUTE_OF: Final = {Property.REGIONS.value: ALLOWED_REGIONS}
 """``--without`` also takes the name that other movers have for this."""
 SETTINGS: Final = (
     *RESTRICTIONS,
+    ALLOWED_EXPORTS,
     "ContentBasedDeduplication",
     "DeduplicationScope",
     "DelaySeconds",
@@ -90,6 +96,8 @@ class Move:
         old = dict(self.old.attributes)
         if self.old.queue_id and old.get("SqsManagedSseEnabled") == "false":
             del old["SqsManagedSseEnabled"]
+        if ALLOWED_REGIONS in self.without or ALLOWED_REGIONS not in old:
+            old.pop(ALLOWED_EXPORTS, None)
         return {name: old[name] for name in names if name in old.keys() - self.without}
 
     def lacking_policies(self) -> dict[str, str]:

@@ -114,15 +114,15 @@ def test_linked_tasks_stay_unharmed_and_the_others_move(shadowq: Server, tmp_pat
 
 
 def test_allowed_regions_are_copied_or_left_out_by_name(moto: Server, shadowq: Server, tmp_path, capsys) -> None:
-    shadowq.create("resident", AllowedRegions="dev").send("private")
+    shadowq.create("resident", AllowedRegions="dev", AllowedExports="audit").send("private")
     with closing(Server("shadowq", tmp_path / "new")) as server:
         server.call("ListQueues")  # This waits until it has started.
         assert main(command(shadowq, server, "resident --copy")) == 0
-        assert server.queue("resident").attributes()["AllowedRegions"] == "dev"
+        assert server.queue("resident").attributes().items() >= {("AllowedRegions", "dev"), ("AllowedExports", "audit")}
     for step in ("--copy", "--move --quiet-period 1"):
         assert main(command(shadowq, moto, f"resident {step}")) == 1
         assert "--without AllowedRegions" in capsys.readouterr().err
-    assert main(command(shadowq, moto, "resident --copy --without AllowedRegions")) == 0
+    assert main(command(shadowq, moto, "resident --copy --without regions")) == 0
     assert moto.queue("resident").depth() == 0
 
 

@@ -7,11 +7,15 @@ import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
 from threading import Event
 
 import pytest
 
+from shadowq.admin.routes import BRIDGE_DIVERT
+from shadowq.client.admin import ClusterError
 from shadowq.protocol.errors import ConfigError
+from shadowq.protocol.moves import Property
 from shadowq.protocol.transfers import STORED, Attribute, Message
 from shadowq_tools.bridge.sqs.cluster_queue import ClusterQueue
 from shadowq_tools.bridge.sqs.preflight import checked_routes
@@ -300,6 +304,19 @@ def test_a_backlog_evicts_nothing(cluster, here: Sqs) -> None:
     assert sorted(one.verdict for one in outcomes) == ["busy"] * 15 + ["stored"] * 10
     with pytest.raises(ConfigError, match="set its OnFull to refuse"):
         checked_routes([], [(dead.name, [queue.url])], cluster.admin, Rules(30), Event())
+
+
+def test_a_route_leaves_the_allowed_regions_only_by_consent(cluster, here: Sqs) -> None:
+    regions = {"AllowedRegions": next(iter(cluster.endpoints)), "ShadowFactor": "0"}
+    source, confined, free = here.create(**regions), here.create(**regions), here.create()
+    routes = partial(checked_routes, admin=cluster.admin, rules=Rules(30), stop=Event())
+    for inbound, outbound in ([], [(source.name, [free.url])]), ([(free.name, [source.url])], []):
+        with pytest.raises(ConfigError, match="To bridge anyway, add --without regions"):
+            routes(inbound, outbound)
+        assert len(routes(inbound, outbound, without=frozenset({Property.REGIONS}))) == 1
+    assert len(routes([], [(source.name, [confined.url])])) == 1
+    with pytest.raises(ClusterError, match="AllowedExports"):
+        cluster.admin.call(BRIDGE_DIVERT({"queue": source.name}, free.name))
 
 
 @pytest.mark.long
