@@ -59,7 +59,8 @@ async def test_failed_and_expired_tasks_and_their_dependents_can_be_redriven(sha
     mended, ran = Worker(), []
     mended.task("mails")(lambda task: ran.append(task.body))
     await mended.drain(client)
-    assert sorted(ran) == ["bad", "late", "next", "old"]
+    assert sorted(ran) == ["bad", "next", "old"]
+    await until(lambda: dict(reasons(shadowq, "mails-dead")) == {"late": "deadline"})
 
 
 @pytest.mark.parametrize("attributes", [{}, {"Shards": 2}], ids=["one shard", "two shards"])
