@@ -90,6 +90,17 @@ def test_a_message_is_found_as_people_write_it_and_tells_where_it_came_from(you,
     you.see("Found 1 message")
 
 
+def test_a_move_shows_its_refusal_and_asks_for_consent(you, sqs):
+    queue, other = Queue(sqs, AllowedRegions=HOME, ShadowFactor=0), Queue(sqs)
+    queue.send("diagnosis")
+    you.sign_in("operate", f"queues/{queue.name}")
+    you.click("Move")
+    you.fill({"To queue": other.name}, "Count them")
+    you.see("outside its AllowedRegions")
+    you.click("Count again without regions", "Move 1 message", "Done")
+    other.wait_for(1)
+
+
 def test_buttons_name_the_role_that_they_need(you, sqs):
     you.sign_in("read", f"queues/{Queue(sqs).name}")
     for button, role in {"Send message": "operate", "Delete queue": "administer"}.items():
