@@ -178,6 +178,14 @@ def test_a_message_move_task_keeps_deadlines_and_tasks_wait_for_their_key(you):
     assert (new["Body"], you.work(source), you.work(dead)) == ("new", [["old"]], [["offer"]])
 
 
+def test_a_fifo_queue_delivers_one_holder_of_a_key_at_a_time(you):
+    source, target = you.queue(fifo=True), you.queue(fifo=True)
+    source.send("replayed", "g", unique_key="shadowq.exclusive:k")
+    target.send("holder", "g", unique_key="shadowq.exclusive:k")
+    you.run("replay", source, target)
+    assert you.work(target) == [["holder"], ["replayed"]]
+
+
 @pytest.mark.parametrize("verb", MOVERS)
 def test_no_body_leaves_its_regions_without_consent(you, verb):
     source, target = you.queue(AllowedRegions=REGION), you.queue()

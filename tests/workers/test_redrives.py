@@ -170,7 +170,7 @@ async def test_a_plain_queue_holds_steps_without_freeing_them(shadowq: ShadowQ) 
     await shop.drain(shadowq, 6)
     BlockingClient().create_queue("parked")
     redrive(shop.dead, "parked")
-    assert BlockingClient().counts("parked") == (6, 0, 0)
+    assert BlockingClient().counts("parked") == (2, 0, 4)
     shop.broken.clear()
     BlockingClient().create_queue("unused", RedrivePolicy={"deadLetterTargetArn": ARN + "parked", "maxReceiveCount": 1})
     redrive("parked", "shop")
@@ -219,11 +219,11 @@ async def test_a_step_keeps_its_delay_and_its_deadline(shadowq: ShadowQ) -> None
     redrive(shop.dead)
     await shop.drain(shadowq, 1)
     assert (late.status().state, overdue.status().reason) == ("delayed", "deadline")
-    redrive(shop.dead)  # a task that has missed its deadline comes back without it
-    await shop.drain(shadowq, 0)
+    redrive(shop.dead)
+    await shop.drain(shadowq, 1)
     shadowq.advance(30 * DAY_S)
-    await shop.drain(shadowq, 0)
-    assert shop.ran == ["charge good", "reserve overdue", "reserve late"]
+    await shop.app.drain()
+    assert shop.ran == ["charge good", "reserve late"]
 
 
 async def test_a_step_that_came_back_first_waits_for_a_parent_that_takes_long(shadowq: ShadowQ) -> None:

@@ -6,7 +6,7 @@ A redrive deletes the expired messages that it meets. Both count against the ent
 from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.machine.backlog.message import Message
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.tasks import completion, enqueue, priority_order, retention
+from shadow_nodes.core.machine.tasks import completion, enqueue, operator_repairs, priority_order, retention
 from shadow_nodes.core.machine.tasks.task_index import Task
 from shadowq.protocol import versions
 from shadowq.protocol.commands import DENIED, Redrive, Redriven
@@ -134,7 +134,7 @@ def _redrive_tasks(state: State, command: Redrive) -> Redriven:
         target = command.target or task.source
         if retention.is_over(state, task):
             retention.review(state, task)
-        elif target and task.phase is Phase.READY and not _would_overtake(state, task, command):
+        elif target and _may_leave(state, task) and not _would_overtake(state, task, command):
             if command.permitted is not None and target not in command.permitted:
                 return Redriven(count, DENIED)
             outgoing = state.outbox_message(task, target, redriven=True, began_unix_ms=command.began_unix_ms)
@@ -142,6 +142,13 @@ def _redrive_tasks(state: State, command: Redrive) -> Redriven:
             completion.end_as_moved(state, task)
             count += 1
     return Redriven(count, _visible(state), through or 1)  # 0 would say that the end was reached
+
+
+def _may_leave(state: State, task: Task) -> bool:
+    """Since version 7 a workflow that was parked here leaves whole, with the steps that wait."""
+    if task.phase is Phase.BLOCKED and state.version >= versions.WHOLE_MOVES:
+        return not operator_repairs.has_earlier_dependency(state, task)
+    return task.phase is Phase.READY
 
 
 def _visible(state: State) -> int:

@@ -19,6 +19,7 @@ from shadow_nodes.core.machine.tasks import (
     retiming,
 )
 from shadow_nodes.core.machine.tasks.task_index import Group, Task
+from shadowq.protocol import versions
 from shadowq.protocol.commands import Receive
 from shadowq.protocol.tasks import Action, Phase
 
@@ -77,7 +78,10 @@ def _offered(state: State) -> Iterator[tuple[Task, Group]]:
             priority_order.arrange(state, group)
             continue
         task: Task | None = state.index.tasks[group.head]
-        while task is not None and task.phase is Phase.READY:
+        keys: set[str] = set()  # Tasks that have come back may share a unique key, and must not run together.
+        while task is not None and task.phase is Phase.READY and task.unique_key not in keys:
+            if task.unique_key and state.version >= versions.WHOLE_MOVES:
+                keys.add(task.unique_key)
             yield task, group
             goes_on = fifo and group.id not in state.outbox.blocked and priority_order.room_of(state, group)
             task = priority_order.behind(state, task) if goes_on else None

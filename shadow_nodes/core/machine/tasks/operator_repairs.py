@@ -73,7 +73,7 @@ def _repair_one(state: State, command: Repair, key: int, number: int, content: C
         completion.end(state, task, Phase.CANCELLED, BY_OPERATOR)
     else:
         without = frozenset(map(Property, command.without))
-        if Property.DEPENDENCIES not in without and _has_earlier_dependency(state, task):
+        if Property.DEPENDENCIES not in without and has_earlier_dependency(state, task):
             return Refusal.NOT_WAITING
         outgoing = state.outbox_message(replace(task, content=content), command.target, redriven=True, without=without)
         state.outbox.put(outgoing, state.settings.fifo)
@@ -81,7 +81,7 @@ def _repair_one(state: State, command: Repair, key: int, number: int, content: C
     return None
 
 
-def _has_earlier_dependency(state: State, task: Task) -> bool:
+def has_earlier_dependency(state: State, task: Task) -> bool:
     """A move goes by key, so it has passed that one over. At the target, the task would wait for it in vain."""
     awaited = (key for key in task.waits_for if 0 < key < task.key)
     return state.version >= versions.WHOLE_MOVES and any(state.index.tasks.get(key) is not None for key in awaited)
