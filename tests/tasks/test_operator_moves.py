@@ -60,7 +60,7 @@ class Operator:
 
 @pytest.fixture
 def you():
-    with virtual_world(0) as loop, Service(loop) as service:
+    with virtual_world(0) as loop, Service(loop, small=False) as service:
         yield Operator(service)
 
 
