@@ -400,7 +400,8 @@ class QueueService(SendCalls):
         def delete() -> Procedure[None]:
             nonlocal attempts
             attempts += 1
-            return idempotent_changes.once(invocation[0], queue_transactions.delete_queue(queue, now_ms))
+            deletion = queue_transactions.delete_queue(queue, now_ms, self.driver.core.env.version)
+            return idempotent_changes.once(invocation[0], deletion)
 
         try:
             with suppress(DoneAlreadyError):

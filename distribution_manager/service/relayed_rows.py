@@ -31,7 +31,7 @@ from distribution_manager.service.filter_policies import STEPS_MAX, Budget
 from distribution_manager.service.publishing import CHOICES_MAX
 from distribution_manager.service.queue_service import QueueService
 from distribution_manager.service.results import RefusalReason
-from distribution_manager.service.returned_rows import answer_inquiry, newest_row_ms
+from distribution_manager.service.returned_rows import answer_inquiry, forgotten_ms, newest_row_ms
 from distribution_manager.service.send_calls import charge
 from distribution_manager.service.shard_calls import together
 from distribution_manager.service.task_checks import Asker
@@ -190,6 +190,7 @@ class _Attempt:
             assert isinstance(result, Reached), "an AcceptRows is answered by Reached"
             reached[shard] = result
         if not batch.after and outcome.cluster:
+            outcome.forgotten_ms = forgotten_ms(queues, queue, self._now_ms)
             outcome.newest_ms = await newest_row_ms(queues, queue, principal)
         return self._judge(reached, {one.number for one in offered}, outcome)
 

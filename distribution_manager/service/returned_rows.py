@@ -5,7 +5,7 @@ could have taken it.
 """
 
 from distribution_manager.access.principals import Principal
-from distribution_manager.core.etcd.records import QueueMetadata
+from distribution_manager.core.etcd.records import QueueMetadata, deletion_key
 from distribution_manager.core.queue_config.shard_layout import fixed_shards, shard_of_group
 from distribution_manager.service.message_validation import check_references
 from distribution_manager.service.queue_service import QueueService
@@ -27,6 +27,17 @@ async def newest_row_ms(queues: QueueService, queue: QueueMetadata, principal: P
     question = Accept(NEWEST_ROW, [], after=0)
     answers = await together(queues.execute(queue, shard, question, principal) for shard in fixed_shards(queue))
     return max(result.position for _, _, result in answers if isinstance(result, Reached))
+
+
+def forgotten_ms(queues: QueueService, queue: QueueMetadata, database_ms: int) -> int:
+    """Return the time before which a row may have gone to a former queue of this name, or 0.
+
+    The database's clock shows ``database_ms`` now. Whichever clock is ahead decides.
+    """
+    if (last := queues.driver.directory.deletions.get(deletion_key(queue.name))) is None:
+        return 0
+    deleted_ms = last.deleted_ms if queue.restored_from else min(last.deleted_ms, queue.created_ms)
+    return deleted_ms + max(database_ms - queues.unix_ms, 0)
 
 
 async def answer_inquiry(

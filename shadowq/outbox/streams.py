@@ -227,7 +227,8 @@ class Stream:
             doubt = doubt._replace(unknown_ms=unknown_ms, replaces=0 if outcome.lacks else state.source)
         elif not state.position:
             newest_ms = outcome.newest_ms or (NO_END if doubt.replaces else 0)
-            doubt = doubt._replace(sent_ms=max(doubt.sent_ms, newest_ms))
+            unknown_ms = max(doubt.unknown_ms, min(outcome.forgotten_ms, bound.moved_ms))
+            doubt = doubt._replace(sent_ms=max(doubt.sent_ms, newest_ms), unknown_ms=unknown_ms)
         if doubt != self.doubt and bound.cluster:
             now_ms = self._session.now_ms()
             note = f"""INSERT INTO shadowq_outbox_streams (destination, position, batch_stamp, stamp, source)

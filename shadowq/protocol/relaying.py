@@ -109,7 +109,8 @@ class Outcome(msgspec.Struct):
     ``waits_for`` says why, if the queue is the cause. ``diverged`` means that the stream needs a new source, since the
     queue or the database has gone back in time. The queue then ``lacks`` up to so many rows that it had stored.
     ``cluster`` is the id of the cluster that answers, or 0 before version 7. After a source's first batch, no row
-    that the queue has had is newer than ``newest_ms``. An inquiry's rows are ``stored``, ``absent`` or ``unknown``.
+    that the queue has had is newer than ``newest_ms``, and a former queue of its name may have had those before
+    ``forgotten_ms``. An inquiry's rows are ``stored``, ``absent`` or ``unknown``.
     """
 
     stored: list[str] = []
@@ -122,6 +123,7 @@ class Outcome(msgspec.Struct):
     absent: list[str] = []
     unknown: list[str] = []
     resume: tuple[str, int] = ("", 0)
+    forgotten_ms: int = 0
 
 
 class Report(msgspec.Struct, frozen=True, tag=2):

@@ -188,6 +188,34 @@ def test_other_rows_are_held_for_an_operator_and_hold_up_only_their_groups(db, s
     assert not server.stored("q.fifo")[1].get("MessageAttributes")
 
 
+@pytest.mark.parametrize("relay", ["has run before the dump", "is younger than the dump"])
+def test_a_dump_from_before_the_first_send_repeats_nothing_in_a_recreated_queue(db, server, relay):
+    if relay == "has run before the dump":
+        begun(db, server, "other")
+    url = server.create("q")
+    db.send("q", "payout")
+    snapshot(db)
+    db.relay(server)
+    assert server.bodies("q") == ["payout"]
+    server.aws("sqs").delete_queue(QueueUrl=url)
+    server.create("q")
+    db.sql(f"UPDATE saved_shadowq_outbox_streams SET stamp = 1 WHERE destination = '{binding.BINDING}'")
+    restore(db)
+    db.send("q", "new")
+    db.relay(server)
+    assert (server.bodies("q"), held(db)) == (["new"], ["payout"])
+
+
+def test_rows_that_have_waited_for_their_first_relay_and_their_queue_are_sent(db, server):
+    url = server.create("other")
+    db.send("q", "early")
+    time.sleep(0.003)
+    server.aws("sqs").delete_queue(QueueUrl=url)
+    server.create("q")
+    db.relay(server)
+    assert (server.bodies("q"), db.waiting()) == (["early"], [])
+
+
 def test_a_release_does_not_outlast_the_next_restore(db, server, ask):
     begun(db, server, "q", HistorySeconds="0")
     db.send("q", "payout")

@@ -4,6 +4,7 @@
     meta/<queue id>        -> QueueMetadata
     shards/<queue id>/<n>  -> ShardRecord: the lock (owner, epoch, attempt) and the replica set in one key
     graves/<queue id>      -> Tombstone of a deleted queue
+    deletions/<hash>       -> LastDeletion among the names with that hash
     restores/<name>        -> Reservation of a queue that is being restored from a backup
     managers/<id>          -> ManagerRecord, under a lease
     nodes/<id>             -> NodeRecord
@@ -55,6 +56,7 @@ ROLES: tuple[Role, ...] = get_args(Role)
 
 SUBSCRIPTION_PREFIX = "Subscription."
 """Alone, it names the attribute with the compressed ones: a JSON object, in zlib's format and Base64."""
+DELETION_KEYS_MAX = 4_096
 SHARED_SETS_MAX = 1_024
 """Replica sets that are remembered, so that records can share them."""
 _QUEUE_ID = re.compile(r"[0-9a-f]{16}", re.ASCII)
@@ -227,6 +229,12 @@ class Tombstone(StoredRecord, frozen=True):
     deleted_ms: int
     shards: ShardCount = 1
     replicas: tuple[str, ...] = ()
+
+
+class LastDeletion(StoredRecord, frozen=True):
+    """It outlasts the tombstone. Names share DELETION_KEYS_MAX such records, so these need no cleanup."""
+
+    deleted_ms: int
 
 
 class Reservation(StoredRecord, frozen=True):
@@ -435,6 +443,10 @@ def shard_record_key(shard: ShardKey) -> str:
 
 def tombstone_key(queue_id: str) -> str:
     return f"graves/{queue_id}"
+
+
+def deletion_key(name: str) -> str:
+    return f"deletions/{zlib.crc32(name.encode()) % DELETION_KEYS_MAX:03x}"
 
 
 def reservation_key(name: str) -> str:

@@ -19,6 +19,7 @@ from distribution_manager.core.etcd.records import (
     AccessKeyRecord,
     ClusterVersion,
     Drain,
+    LastDeletion,
     LatencyRecord,
     ManagerProcess,
     ManagerRecord,
@@ -99,6 +100,8 @@ class Directory:
         """The names that etcd has for queues, sorted. Their values may be unreadable."""
         self.tombstones: dict[str, Tombstone] = {}
         """By the id of the deleted queue."""
+        self.deletions: dict[str, LastDeletion] = {}
+        """By key."""
         self.reservations: dict[str, Reservation] = {}
         """By the name of the queue."""
         self.shards: dict[ShardKey, tuple[ShardRecord, int]] = {}
@@ -148,6 +151,7 @@ class Directory:
             "meta": _Table(self.queues, decode_queue, notice=True),
             "queues": _Table(self.queue_ids, decode_queue_id),
             "graves": _Table(self.tombstones, _record(Tombstone), notice=True),
+            "deletions": _Table(self.deletions, _record(LastDeletion), whole_key=True),
             "restores": _Table(self.reservations, _record(Reservation)),
             "managers": _Table(self.managers, _record(ManagerRecord), notice=True),
             "nodes": _Table(self.nodes, _record(NodeRecord)),

@@ -12,6 +12,7 @@ from types import MappingProxyType
 import msgspec
 
 from distribution_manager.core.etcd.records import (
+    LastDeletion,
     ManagerProcess,
     QueueMetadata,
     ReplicaId,
@@ -21,6 +22,7 @@ from distribution_manager.core.etcd.records import (
     compare_and_swap,
     decode_queue_id,
     decode_shard,
+    deletion_key,
     encode_record,
     meta_key,
     queue_key,
@@ -32,6 +34,7 @@ from distribution_manager.core.queue_config.pause_attributes import PAUSE_ATTRIB
 from distribution_manager.core.queue_config.queue_attributes import decode_queue, differing_attribute
 from distribution_manager.core.queue_config.shard_layout import conflict
 from shadowq.protocol.errors import RejectedError
+from shadowq.protocol.versions import DATED_ROWS, NEWEST
 
 CHANGE_ATTEMPTS_MAX = 16
 """How often a change is tried while other managers keep changing the same keys."""
@@ -210,12 +213,13 @@ def _changed(before: dict[str, str], changes: Mapping[str, str | None]) -> dict[
     return {name: value for name, value in merged.items() if value is not None}
 
 
-def delete_queue(metadata: QueueMetadata, now_ms: int) -> Generator[Transaction, Outcome]:
+def delete_queue(metadata: QueueMetadata, now_ms: int, version: int = NEWEST) -> Generator[Transaction, Outcome]:
     """Removes the queue from etcd and leaves a tombstone. The queue must be sealed: it accepts no more operations.
 
     Raises NoSuchQueueError, QueueBusyError.
     """
     name_key, key = queue_key(metadata.name), meta_key(metadata.queue_id)
+    last = Put(deletion_key(metadata.name), encode_record(LastDeletion(deleted_ms=now_ms)))
     for _ in range(CHANGE_ATTEMPTS_MAX):
         records = [shard_record_key(shard) for shard in metadata.shard_keys]
         outcome = yield Transaction([], [], [name_key, key, *records])
@@ -242,6 +246,7 @@ def delete_queue(metadata: QueueMetadata, now_ms: int) -> Generator[Transaction,
                 Remove(key),
                 *(Remove(record) for record in records),
                 Put(tombstone_key(metadata.queue_id), encode_record(tombstone)),
+                *([last] if version >= DATED_ROWS else []),
             ],
             [tombstone_key(metadata.queue_id)],
         )

@@ -72,7 +72,8 @@ def test_deleted_queues_leave_nothing_behind(monkeypatch: pytest.MonkeyPatch) ->
         (stays,) = node.replicas.values()
 
         async def sizes() -> tuple[object, ...]:
-            keys = sorted(key for key in etcd._items if not key.startswith(("ages/", "calls/", "fences/", "latency/")))
+            bounded = ("ages/", "calls/", "deletions/", "fences/", "latency/")
+            keys = sorted(key for key in etcd._items if not key.startswith(bounded))
             return keys, len(node.replicas), len(node.store.read_records()), len(stays.machine.sources)
 
         async def traces() -> set[str]:
