@@ -9,10 +9,10 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from shadowq.outbox import rows
+from shadowq.outbox.adapters import Transaction, django_app
 from shadowq.outbox.binding import log
 from shadowq.outbox.database import VARIABLE, OutboxError
 from shadowq.outbox.session import MissingTableError, Session
-from shadowq.outbox.transactions import Transaction, django_app
 
 SEARCHED_ROWS_MAX: Final = 1_000
 """If so many ready rows wait for the queue, a send goes behind them without a search for its group."""

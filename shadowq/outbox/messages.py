@@ -9,7 +9,8 @@ import msgspec
 
 from shadowq.client.tracing import current_trace
 from shadowq.outbox import rows
-from shadowq.outbox.transactions import Transaction, acurrent, current, django_app
+from shadowq.outbox.adapters import Transaction, django_app
+from shadowq.outbox.transactions import acurrent, current
 from shadowq.protocol.errors import InvalidMessageError
 from shadowq.protocol.relaying import DELAY, Row
 from shadowq.protocol.task_options import queue_name_in

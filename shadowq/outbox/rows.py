@@ -21,12 +21,12 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from shadowq.outbox import schema, search_path
+from shadowq.outbox.adapters import ENDED, Transaction, django_app
 from shadowq.outbox.binding import Sender, log
 from shadowq.outbox.call_targets import CallTarget, check_of
 from shadowq.outbox.database import VARIABLE, Database, OutboxError, database_at
 from shadowq.outbox.relay import relay_now
 from shadowq.outbox.session import Session
-from shadowq.outbox.transactions import ENDED, Transaction, django_app
 from shadowq.protocol.batches import in_batches
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.option_validation import may_ask, with_options

@@ -9,9 +9,9 @@ import json
 import re
 from typing import Final
 
+from shadowq.outbox.adapters import Transaction
 from shadowq.outbox.database import OutboxError
 from shadowq.outbox.session import Session
-from shadowq.outbox.transactions import Transaction
 
 QUERY: Final = """SELECT CAST(json_build_array(session_user, reset_val, coalesce((
     SELECT substr(one, length('search_path=') + 1) FROM pg_db_role_setting, unnest(setconfig) AS one

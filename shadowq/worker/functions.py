@@ -14,7 +14,7 @@ from functools import partial, update_wrapper
 from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, overload
 
 from shadowq.client.backoff import Backoff
-from shadowq.outbox import transactions
+from shadowq.outbox import adapters
 from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX
 from shadowq.text.quoting import excerpt
 from shadowq.v1 import DEPLOY_S_MAX, FUNCTION, FUNCTIONS
@@ -71,7 +71,7 @@ class Submitter[**P, R]:
             options["unique_key"] = shared_key
         if FUNCTION in options.get("metadata", {}):
             raise ValueError(f"the metadata entry {FUNCTION!r} is reserved: it holds the function's name")
-        transactions.note(transaction)
+        adapters.note(transaction)
         chosen = self._transaction if transaction is None else transaction
         return Submitter(
             self.name, self._queue, self._signature, client or self._client, self._options | options, is_shared, chosen
@@ -110,7 +110,7 @@ class Function[**P, R, D](Submitter[P, R]):
 
     def __init__(self, name: str, queue: Queue, function: Callable[P, D], removed: Collection[str] = ()) -> None:
         update_wrapper(self, function, updated=())
-        transactions.watch_sessions()
+        adapters.watch_sessions()
         super().__init__(name, queue, Signature(name, function, removed))
         self._function = function
 

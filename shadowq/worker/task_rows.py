@@ -3,9 +3,9 @@
 from functools import partial
 
 from shadowq.outbox import group_order, rows
+from shadowq.outbox.adapters import Transaction
 from shadowq.outbox.call_targets import CallTarget
 from shadowq.outbox.messages import new_row
-from shadowq.outbox.transactions import Transaction
 from shadowq.protocol.errors import InvalidMessageError
 from shadowq.protocol.relaying import Row
 from shadowq.v1 import tasks_pb2 as pb

@@ -42,7 +42,7 @@ from shadowq.contrib.sqs_client import (
     UnavailableError,
     managers_at,
 )
-from shadowq.outbox import OutboxError, rows, transactions
+from shadowq.outbox import OutboxError, adapters, rows, transactions
 
 LEVEL_STARTS: Final = (-100, -49, 0, 1, 50)
 """The lowest of Django's priorities for each of ShadowQ's five."""
@@ -277,7 +277,7 @@ def is_second_cluster(address: Address) -> bool:
 
 def _body_in_outbox(row_id: str) -> str | None:
     """Within its own transaction, a task that was just enqueued is ready, too."""
-    app = transactions.django_app()
+    app = adapters.django_app()
     for connection in filter(app.has_outbox, app.in_transaction()) if app and row_id in rows.recent else ():
         if body := rows.body_in(app.transaction_of(connection), row_id):
             return body

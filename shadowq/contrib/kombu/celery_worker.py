@@ -37,7 +37,7 @@ from shadowq.contrib.celery.reruns import FOLLOWS, RUN
 from shadowq.contrib.kombu.channel import Channel
 from shadowq.contrib.kombu.session import Session
 from shadowq.contrib.queues import PROGRESS, REGIONS_PROPERTY, Delivery, Failure, Queues, kept_group
-from shadowq.outbox import rows, transactions
+from shadowq.outbox import adapters, rows, transactions
 from shadowq.outbox.relay import relaying
 from shadowq.protocol.dead_letter_queues import RECEIVES_MAX
 from shadowq.protocol.errors import ConfigError, ShadowQError
@@ -342,7 +342,7 @@ def _discard_unless_sent(job: Any, discard: Callable[[Any], None] = ApplyResult.
 def _start_relays(sender: Any, **_: object) -> None:
     """``sender`` is the worker's consumer, whose connection comes and goes. Its managers stay."""
     if (session := getattr(sender.connection.transport, "session", None)) and isinstance(session, Session):
-        if transactions.django_app() and _is_second_cluster(session):
+        if adapters.django_app() and _is_second_cluster(session):
             return
         try:
             databases = rows.configured(session.options.outbox)

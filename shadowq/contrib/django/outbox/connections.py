@@ -23,8 +23,8 @@ from django.db import DEFAULT_DB_ALIAS, connections, router
 from django.db.backends.signals import connection_created
 from django.utils.connection import ConnectionProxy
 
+from shadowq.outbox.adapters import FORKED, Transaction
 from shadowq.outbox.database import LIBPQ_TIMEOUTS, Database, OutboxError, in_percent_style
-from shadowq.outbox.transactions import FORKED, Transaction
 
 APP: Final = "shadowq_outbox"
 _REMEDY: Final = "Choose a database with outbox.using(connections[ALIAS]), or send at once with outbox.bypass()"
