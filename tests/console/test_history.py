@@ -69,3 +69,21 @@ def test_exactly_the_lost_orders_are_handled_once(you, cluster):
     wait_for(lambda: shop.consume() or shop.handled.keys() >= set(shop.sent), WAIT_S)
     shop.consume()
     assert shop.handled == Counter(shop.sent)
+
+
+def test_an_undo_that_would_break_an_order_needs_consent(you, sqs):
+    queue = Queue(sqs, fifo=True)
+    for body in "first", "second":
+        queue.send(body, "ada")
+    consume(queue, 2)
+    you.sign_in("operate", f"queues/{queue.name}")
+    you.click("Undo deletes")
+    you.fill({"Body contains": "first"}, "Count")
+    you.see(r"The range is from .* UTC to .* UTC")
+    you.see("To undo anyway, give up “FIFO order”")
+    assert you.page.get_by_role("button", name="Put back").count() == 0
+    you.examine("undo-refused")
+    you.fill({"Give up where needed": "order"}, "Count")
+    you.click("Put back 1 message")
+    you.see("Put back: 1 message")
+    assert [one["Body"] for one in consume(queue, 1)] == ["first"]
