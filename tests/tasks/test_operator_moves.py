@@ -103,7 +103,7 @@ def test_a_move_does_not_split_a_workflow(you, body):
 
 
 def test_a_dependency_that_is_moved_away_and_back_releases_its_dependents(you):
-    queue, other = you.queue(), you.queue()
+    (queue, _), other = you.with_dead_letters(), you.queue()
     queue.send("charge", name="charge")
     queue.send("ship", after="charge")
     you.run("move", queue, other, name="charge", without="dependencies")
