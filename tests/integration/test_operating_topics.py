@@ -313,4 +313,6 @@ def test_a_topic_outlives_a_restored_etcd_and_then_its_quorum(
         until(lambda: [node["state"] for node in cluster.admin.call(routes.STATUS())["nodes"]].count("up") == 2)
         run(cluster, "recover --yes --without node-far")
         clients.publish("later", "d")
-        assert delivered(clients, "later", "quick", "stuck") == [[*"abcd"]] * 2
+        quick, stuck = delivered(clients, "later", "quick", "stuck")
+        # A copy in transit may reach its queue before the recovery, which sends it again: docs/design/recovery.md.
+        assert (quick, sorted(set(stuck)), stuck.count("d")) == ([*"abcd"], [*"abcd"], 1)
