@@ -96,7 +96,10 @@ def test_each_act_happens_once(sqs: Any, messages: Messages, fifo: bool) -> None
     assert messages(f"delete {queue.name} --body taken")["in_flight"] == 1
     assert messages(f"redrive {queue.name} --all")["without_source"] == 4
     to = f"--to {other.name}"
-    for act in (f"copy {to} --body copied", f"move {to} --body moved", "delete --body deleted", "release --all"):
+    move = f"move {to} --body moved"
+    if fifo:
+        assert "add --without order" in messages(f"{move} {queue.name}")
+    for act in (f"copy {to} --body copied", f"{move} --without order", "delete --body deleted", "release --all"):
         for _ in range(2):
             assert messages(f"{act} {queue.name} --resume job:0")["examined"]
     assert bodies(queue.receive()) == ["taken", "copied"]
@@ -235,7 +238,7 @@ def test_the_largest_message_may_be_beyond_ascii(sqs: Any, admin: AdminClient) -
 
 
 def test_a_step_follows_its_parent_through_moves_and_copies(sqs: Any, messages: Messages) -> None:
-    shop, copies, parked = Queue(sqs, StatusRetentionSeconds=600), Queue(sqs, StatusRetentionSeconds=600), Queue(sqs)
+    shop, copies, parked = (Queue(sqs, StatusRetentionSeconds=600) for _ in range(3))
     ids = [shop.send("charge", name="charge"), shop.send("ship", after="charge")]
     copies.send("another charge", name="charge")
     sqs.delete_message(QueueUrl=copies.url, ReceiptHandle=copies.receive()[0]["ReceiptHandle"])

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from distribution_manager.service import browser
+from distribution_manager.service import browser, move_checks
 from tests.moves.service import REGION, RefusedError, Service
 from tests.moves.virtual_time import virtual_world
 from tests.tasks.client import Queue, bodies
@@ -237,3 +237,27 @@ def test_a_resumed_replay_knows_the_dependencies_of_its_first_part(you):
     you.work(source)
     you.run("replay", source, target, id=first["id"], **{"from": first["next"]})
     assert you.work(target) == [["charge"], ["ship"]]
+
+
+def test_a_check_that_takes_too_long_refuses_only_a_partial_move(you, monkeypatch):
+    monkeypatch.setattr(move_checks, "CHECK_SECONDS_MAX", 0)
+    source, target = you.queue(), you.queue()
+    source.send("ship", name="ship", after=source.send("charge"))
+    with pytest.raises(RefusedError, match="too long to check"):
+        you.run("move", source, target, name="ship")
+    assert (you.run("move", source, target)["done"], you.work(target)) == (2, [["charge"], ["ship"]])
+
+
+def test_before_the_upgrade_a_move_refuses_what_it_would_lose(monkeypatch):
+    monkeypatch.setattr("tests.moves.service.NEWEST", 6)
+    with virtual_world(0) as loop, Service(loop, small=False) as service:
+        you = Operator(service)
+        source, target = you.queue(), you.queue()
+        source.send("later", name="later", delay_seconds=HOUR_S)
+        source.send("offer", name="offer", expires_at=int(service.now()) + HOUR_S)
+        source.send("step", name="step", after="later")
+        for name in "later", "offer", "step":
+            with pytest.raises(RefusedError, match=r"shadowq upgrade --finish|would separate"):
+                you.run("move", source, target, name=name)
+        assert you.run("move", source, target, name="offer", without="deadline")["done"] == 1
+        assert (you.run("copy", source, target)["done"], you.work(target)) == (2, [["offer"]])
