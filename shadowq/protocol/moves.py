@@ -1,7 +1,8 @@
 """What each kind of move does to each property of a message. docs/reference/moves.md is generated from this table.
 
 Model: a mover first works out how the message stands (``as_of``), and then lets the table decide what goes along
-(``carry``). Where a guarded property cannot hold, it calls ``refuse`` before it changes anything.
+(``carry``). Where a guarded property cannot hold, it calls ``refuse`` before it changes anything. So the table decides
+the OPTIONS, and what ``--without`` takes. Its other cells only describe what each mover's own code does.
 Invariants: each property has a rule for each move, and each task option belongs to a property. The state machine
 applies this table too, so a change of its rules for dead letters, redrives or moves needs a new version (versions.py).
 """
@@ -62,6 +63,7 @@ class Rule(enum.Enum):
     NEW = "new"
     """It starts again, or is the target's own."""
     ENDS = "ends"
+    """The message loses it, and nobody is asked."""
 
 
 def _row(*rules: Rule) -> dict[Move, Rule]:
@@ -114,7 +116,7 @@ def guarded(move: Move) -> list[Property]:
 
 
 def consent_in(text: str, move: Move) -> Consent:
-    """Read the parameter ``without``, which has names and commas between them. Raises ConsentError."""
+    """Read the parameter ``without``, a list of names that commas separate. Raises ConsentError."""
     known, names = {one.value: one for one in guarded(move)}, text.replace(",", " ").split()
     if unknown := [name for name in names if name not in known]:
         raise ConsentError(f"without: {move.value} can give up {', '.join(known)}, but not {unknown[0][:40]!r}")

@@ -18,9 +18,9 @@ from distribution_manager.core.queue_config.queue_attributes import (
     TAGS,
 )
 from distribution_manager.core.queue_config.task_attributes import COPY_TO
+from shadowq.protocol import moves as table
 from shadowq.protocol.dead_letter_queues import regions_in
 from shadowq.protocol.errors import ConfigError
-from shadowq.protocol.moves import Property
 from shadowq.protocol.task_options import KEEP_ORIGINALS, STATUS_RETENTION
 from shadowq_tools.bridge.sqs.endpoint import Endpoint, MissingQueueError, region_of
 from shadowq_tools.bridge.sqs.ends import EndError, UnreachableError, is_fifo
@@ -29,8 +29,11 @@ from shadowq_tools.migration import policies
 
 RESTRICTIONS: Final = (ALLOWED_REGIONS, HISTORY)
 """These attributes of ShadowQ say where messages may be stored, and for how long after their deletion."""
-ATTRIBUTE_OF: Final = {Property.REGIONS.value: ALLOWED_REGIONS}
-"""``--without`` also takes the name that other movers have for this."""
+ATTRIBUTES_OF: Final = {
+    table.Property.REGIONS: (ALLOWED_REGIONS,),
+    table.Property.PROTECTION: ("Policy", HISTORY, "SqsManagedSseEnabled", "KmsMasterKeyId"),
+}
+"""``--without`` also takes the properties that the table of moves guards. Each stands for these attributes."""
 SETTINGS: Final = (
     *RESTRICTIONS,
     ALLOWED_EXPORTS,
@@ -306,10 +309,18 @@ def _other_sources(move: Move, moves: dict[str, Move]) -> str:
     return ", ".join(sorted(sources - moves.keys()))
 
 
+def _attributes_in(without: Collection[str]) -> set[str]:
+    """Raises ConfigError."""
+    known = {one.value: ATTRIBUTES_OF[one] for one in table.guarded(table.Move.MIGRATE)}
+    known |= {name: (name,) for name in SETTINGS + POLICIES}
+    if unknown := set(without) - known.keys():
+        raise ConfigError(f"--without {min(unknown)}: name one of {', '.join(known)}")
+    return {attribute for name in without for attribute in known[name]}
+
+
 def make_plan(old: Endpoint, new: Endpoint, patterns: list[str], without: Collection[str]) -> list[Move]:
     """The queues that match, and their dead-letter queues. Raises ConfigError or EndError."""
-    if unknown := set(without) - {*SETTINGS, *POLICIES}:
-        raise ConfigError(f"--without {min(unknown)}: name one of {', '.join(SETTINGS + POLICIES)}")
+    without = _attributes_in(without)
     asked, moves = list[tuple[str, str]](), dict[str, Move]()
     for pattern in patterns:
         if not (names := _names(old, pattern)):

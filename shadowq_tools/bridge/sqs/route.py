@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from shadowq.client.backoff import Backoff, pauses
 from shadowq.protocol.errors import ConfigError
+from shadowq.protocol.moves import Move
 from shadowq.protocol.tasks import FAILURE_ATTRIBUTE
 from shadowq.protocol.transfers import Message, Outcome
 from shadowq_tools.bridge import metrics
@@ -53,6 +54,7 @@ class Rules(NamedTuple):
     pollers: int = 8
     budget: Budget = Budget()
     parking: Budget = Budget(PARKED_BYTES_MAX)
+    move: Move = Move.BRIDGE
 
 
 def _added_attribute(message: Message) -> str | None:
@@ -239,7 +241,7 @@ class Route:
             if reason := task_rules.reason_to_stay(message):
                 self._refuse(message, reason, blocked)
             elif message.group_id not in blocked:
-                yield task_rules.for_target(message, lease.received_unix_ms)
+                yield task_rules.for_target(self._rules.move, message, lease.received_unix_ms)
 
     def _refuse(self, message: Message, reason: str, blocked_groups: set[str]) -> None:
         self.refusal = reason

@@ -21,7 +21,7 @@ DEADLINE: Final = "shadowq.expires-at"
 FIRST_PROGRESS: Final = "shadowq.first-progress"
 REPLY_TO: Final = "shadowq.reply-to"
 UNIQUE_KEY: Final = "shadowq.unique-key"
-LEFT_BEHIND: Final = [name for name in FIELD_OF_ATTRIBUTE if not moves.carries(Move.BRIDGE, name)]
+LEFT_BEHIND: Final = {move: [name for name in FIELD_OF_ATTRIBUTE if not moves.carries(move, name)] for move in Move}
 
 
 def reason_to_stay(message: Message) -> str:
@@ -39,8 +39,8 @@ def reason_to_stay(message: Message) -> str:
     return ""
 
 
-def for_target(message: Message, unix_ms: float) -> Message:
-    """Of a message that was just received. If it is overdue, an operator has lifted its deadline."""
+def for_target(move: Move, message: Message, unix_ms: float) -> Message:
+    """Prepare a message that was just received. If it is overdue, an operator has lifted its deadline."""
     if not _has_applied_options(message):
         return message
     if progress := _text(message, PROGRESS):  # or the target would start it from the beginning
@@ -49,7 +49,7 @@ def for_target(message: Message, unix_ms: float) -> Message:
             for one in message.attributes
         ]
         message = replace(message, attributes=attributes)
-    return without_options(message, [*LEFT_BEHIND, *([DEADLINE] if _is_overdue(message, unix_ms) else ())])
+    return without_options(message, LEFT_BEHIND[move] + [DEADLINE] * _is_overdue(message, unix_ms))
 
 
 def reason_for_drop(message: Message, unix_ms: float) -> str:

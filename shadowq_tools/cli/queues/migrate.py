@@ -68,8 +68,7 @@ def run_migrate(options: argparse.Namespace) -> int:
     from shadowq_tools.migration import copying, plan  # noqa: PLC0415
 
     old, new = Endpoint(options.old, options.from_profile), Endpoint(options.new, options.to_profile)
-    without = [plan.ATTRIBUTE_OF.get(name, name) for name in options.without]
-    moves = plan.make_plan(old, new, options.queues or ["*"], without)
+    moves = plan.make_plan(old, new, options.queues or ["*"], options.without)
     if options.step in {"wait", "move"}:
         return _drain(options, moves)
     rows = list(map(_row, moves))

@@ -1,5 +1,8 @@
 """The table of moves is complete, and its functions obey it."""
 
+import re
+from pathlib import Path
+
 import pytest
 from msgspec.structs import replace
 
@@ -7,11 +10,20 @@ from shadowq.protocol import moves
 from shadowq.protocol.moves import ConsentError, Move, Property
 from shadowq.protocol.tasks import TaskOptions
 
+ROOT = Path(moves.__file__).parents[2]
 ASKED = TaskOptions(5, 0, 9_000, 10_000, "key", "ship", ("charge",), "replies", 7, "begun", 8_000, "alice")
 
 
 def test_each_property_has_a_rule_for_each_move():
     assert {one: list(row) for one, row in moves.TABLE.items()} == {one: list(Move) for one in Property}
+
+
+@pytest.mark.medium
+def test_each_move_has_a_mover_that_asks_the_table():
+    packages = "distribution_manager", "shadow_nodes", "shadowq", "shadowq_tools"
+    texts = (path.read_text("utf-8") for one in packages for path in (ROOT / one).rglob("*.py"))
+    named = {name for text in texts if "moves" in text for name in re.findall(r"\bMove\.([A-Z_]+)\b", text)}
+    assert named == {move.name for move in Move}
 
 
 def test_each_task_option_belongs_to_one_property():

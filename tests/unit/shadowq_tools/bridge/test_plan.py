@@ -107,6 +107,13 @@ def test_a_policy_that_locks_is_not_copied(condition: object, action: str, url: 
         assert not new.queues
 
 
+def test_protection_can_be_given_up_as_the_table_of_moves_says() -> None:
+    queue = policy("Deny", {}, "sqs:*") | {"HistorySeconds": "0", "KmsMasterKeyId": "key", "DelaySeconds": "5"}
+    copy_queues(make_plan(Side({"q": queue}), new := Side(), ["q"], ["protection"]), new)
+    assert new.queues == {"q": {"DelaySeconds": "5"}}
+    assert "SetQueueAttributes" not in new.calls
+
+
 @pytest.mark.parametrize(
     ("change", "locks"),
     [

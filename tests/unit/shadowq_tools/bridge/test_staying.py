@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from shadowq.protocol.commands import shard_key
+from shadowq.protocol.moves import Move
 from shadowq.protocol.receipt_handles import encode_handle
 from shadowq.protocol.tasks import Loan
 from shadowq.protocol.transfers import STORED, Attribute, Message, Outcome
@@ -152,14 +153,16 @@ def test_which_tasks_stay(message: Message, stays: bool) -> None:
 )
 def test_an_option_applies_once(option: str, text: str, applies_again: bool, may_drop: bool) -> None:
     options = {f"shadowq.{option}": text}
-    assert task_rules.for_target(task(options), NOW_UNIX_MS) == task(
+    assert task_rules.for_target(Move.BRIDGE, task(options), NOW_UNIX_MS) == task(
         options if applies_again else {f"shadowq-{option}": text}
     )
     of_sqs = task(options, Loan.NONE, "of SQS")
-    assert task_rules.for_target(of_sqs, NOW_UNIX_MS) == of_sqs
+    assert task_rules.for_target(Move.BRIDGE, of_sqs, NOW_UNIX_MS) == of_sqs
     assert bool(task_rules.reason_for_drop(of_sqs, NOW_UNIX_MS)) == may_drop
 
 
 def test_progress_replaces_the_first_progress() -> None:
-    moved = task_rules.for_target(task({"shadowq.first-progress": "0", "shadowq.progress": "7"}), NOW_UNIX_MS)
+    moved = task_rules.for_target(
+        Move.MIGRATE, task({"shadowq.first-progress": "0", "shadowq.progress": "7"}), NOW_UNIX_MS
+    )
     assert [one.text for one in moved.attributes] == ["7", "7"]
