@@ -36,7 +36,9 @@ def check_regions(move: Move, source: QueueMetadata, target: QueueMetadata, with
 def check_statuses(move: Move, target: QueueMetadata, without: Consent) -> None:
     """Call it for a task that has to wait for others at the target. Raises ConsentError."""
     if STATUS_RETENTION not in target.attributes:
-        reason = f"Tasks wait for others, and {target.name} would forget which are done. Set its {STATUS_RETENTION}"
+        reason = (
+            f"These tasks have dependencies, and {target.name} would forget which are done. Set its {STATUS_RETENTION}"
+        )
         moves.refuse(move, Property.DEPENDENCIES, without, reason)
 
 
@@ -71,7 +73,7 @@ class MoveChecks:
                     async for one in self.scan(None, True):
                         self._check_options(one, is_old=is_old)
         except TimeoutError:
-            reason = f"Queue {self.queue.name} is too long to check that this splits no group. {_WHOLE}"
+            reason = f"Queue {self.queue.name} is too long to check in time whether this would split a group. {_WHOLE}"
             self._refuse(Property.ORDER, reason * checks_order)
             self._refuse(Property.DEPENDENCIES, reason * (checks_links and self.is_partial))
 
@@ -108,7 +110,7 @@ class MoveChecks:
         async for one in self.scan(Filter(), False):
             parent, runs = message_id(*one.message.message_id), one.phase is Phase.IN_FLIGHT
             if child := dependents.get((parent, runs or not await self._is_chosen(one))):
-                remedy = f"That is in flight: pause {self.queue.name}, and let it end" if runs else _WHOLE
+                remedy = f"That dependency is in flight: pause {self.queue.name}, and let it end" if runs else _WHOLE
                 reason = f"This would separate the task {child} from {parent}, which it waits for. {remedy}"
                 self._refuse(Property.DEPENDENCIES, reason)
 
@@ -119,6 +121,6 @@ class MoveChecks:
         if not is_old or found.phase is Phase.IN_FLIGHT:
             return
         if found.phase is Phase.DELAYED:
-            raise ConsentError(f"Delayed messages would lose their delay {_UPGRADE}. Or add --state waiting")
+            raise ConsentError(f"Delayed messages would lose their delay {_UPGRADE}. --state waiting skips them")
         self._refuse(Property.DEPENDENCIES, f"A workflow could be torn apart {_UPGRADE}" * is_blocked)
         self._refuse(Property.DEADLINE, f"Tasks would lose their deadline {_UPGRADE}" * bool(options.expires_unix_ms))

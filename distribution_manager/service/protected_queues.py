@@ -41,7 +41,7 @@ LEAKS_READ_MAX = 20
 FOLLOWERS_AT_ONCE_MAX = 20
 """A change waits for so many followers. The sweep changes the others."""
 NEW_QUEUE_MS = 60_000
-"""A dead-letter queue is made before its source links it. For so long, its history counts as not worth guarding."""
+"""A dead-letter queue is made before its source links it. So a link may freely shorten the history of one this new."""
 
 Link = tuple[QueueMetadata, QueueMetadata]
 """(source, target)"""
@@ -102,7 +102,7 @@ class ProtectedQueues(HonouredSettings):
                     yield source, target
 
     def _check_not_inherited(self, before: QueueMetadata | None, after: QueueMetadata) -> None:
-        """A follower's own value may only be stricter than its sources'. A keeper has none."""
+        """A follower's own value may only be stricter than its sources'. A keeper has no values of its own."""
         held = dict.fromkeys(protection.FOLLOWED, "") if before is None else protection.protection_of(before)
         changes = {name: text for name, text in protection.protection_of(after).items() if text != held[name]}
         if kept := keeper_queues.source_of(after, self._directory.queues):
@@ -215,7 +215,7 @@ class ProtectedQueues(HonouredSettings):
 
 
 def with_protect_like(before: QueueMetadata, after: QueueMetadata, given: str | None) -> QueueMetadata:
-    """Names add to the list, since many workers set it at once. An empty value also ends what former sources left."""
+    """Add the given names to ProtectLike, since many workers set it at once. An empty value drops former sources."""
     if not given:
         return replace(after, sources=())
     names = check_attributes({PROTECT_LIKE: f"{before.attributes.get(PROTECT_LIKE, '')},{given}"}, fifo=False)

@@ -1,8 +1,7 @@
 """Ends the long polls whose key or policy no longer allows them.
 
-Model: polls are grouped by principal and queue. Once a second, each group compares its key and the records of its
-queue and that one's sources with those of its last check.
-Only after a change are its polls checked one by one.
+Model: polls are grouped by principal and queue. Once a second, each group looks whether its key, its queue or that
+queue's sources have changed. Only then are its polls checked one by one.
 """
 
 import asyncio

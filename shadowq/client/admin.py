@@ -381,10 +381,8 @@ class AdminClient:
         failures: list[_UnavailableError] | None = None,
     ) -> T:
         """``failures`` gets the error of each attempt that has failed."""
-        retries, failures = (
-            Retries(self._policy, self._failover, time.monotonic()),
-            [] if failures is None else failures,
-        )
+        retries = Retries(self._policy, self._failover, time.monotonic())
+        failures = [] if failures is None else failures
         for url, health in self._attempts(retries, failures):
             try:
                 with self._open(url, request) as response:

@@ -632,7 +632,7 @@ class Restore(Value, frozen=True, tag=40):
     ``cut`` names the moment; shards that are restored to the same one agree on the messages between them.
     ``new_name``: the queue's, if it has got one. Then messages in the outbox go to the new names in ``targets``. Those
     for other queues return, or are dropped if they are copies. A bridge's batch stays.
-    ``age_ms``, since version 7: for so long the shard's time has stood still.
+    ``age_ms``, since version 7: how long the shard's time has stood still.
     """
 
     origin: ShardKey

@@ -248,7 +248,7 @@ EXPORTED = "the Kafka bridge"
 TAKEN_ELSEWHERE = "a bridge or a migration"
 """The reason of a task that has moved to another system. Its dependents wait for an operator."""
 MOVED_AHEAD = "an operator, ahead of its dependents"
-"""The same for a task that has moved to another queue, since version 7."""
+"""Since version 7, this is the reason of a task that has moved to another queue while others wait for it."""
 
 
 def releases_dependents(status: Status) -> bool:

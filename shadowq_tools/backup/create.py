@@ -48,7 +48,7 @@ def read_catalog(admin: AdminClient, *, survivors: bool = False) -> Catalog:
 
 
 def read_marks(admin: AdminClient, work: Work, text: str, shards: list[ShardKey]) -> dict[ShardKey, Mark]:
-    """Return those that are quickly found. Raises ClusterError if no manager answers."""
+    """Return the marks that are quickly found. Raises ClusterError if no manager answers."""
 
     def read(page: tuple[ShardKey, ...]) -> dict[ShardKey, Mark]:
         work.advance(1)

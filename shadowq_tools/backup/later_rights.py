@@ -112,7 +112,7 @@ def _storage(queue: QueueMetadata, later: QueueMetadata) -> dict[str, str]:
 
 
 def _subscribers(queue: QueueMetadata, later: QueueMetadata, *, is_same: bool) -> dict[str, str]:
-    """Those that both records have stay, with their later filters."""
+    """The subscribers that both records have stay, with their later filters."""
     changes: dict[str, str] = {}
     subscriptions = {one.queue: one for one in subscriptions_of(later.attributes)}
     for old in subscriptions_of(queue.attributes) if is_same or subscriptions else ():

@@ -7,7 +7,7 @@ from shadowq.protocol.moves import Consent, ConsentError, Move, Property
 
 
 def check_regions(route: object, allowed: str, of_target: str, without: Consent) -> None:
-    """Both texts are like AllowedRegions, so "" is any region. Raises ConfigError."""
+    """``allowed`` and ``of_target`` are like AllowedRegions, so "" is any region. Raises ConfigError."""
     reason = f"{route}: the target may store messages outside the source's AllowedRegions, {allowed}"
     try:
         moves.refuse(Move.BRIDGE, Property.REGIONS, without, reason if regions_beyond(allowed, of_target) else "")

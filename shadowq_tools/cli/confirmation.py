@@ -16,10 +16,10 @@ def add_yes(command: argparse.ArgumentParser) -> None:
     command.add_argument("--yes", action="store_true", help="do not ask for confirmation")
 
 
-def add_without(command: argparse.ArgumentParser, move: Move) -> None:
+def add_without(command: argparse.ArgumentParser, move: Move, text: str = "give this up; repeatable") -> None:
     """Add the option by which an operator gives up what a move would otherwise keep: see shadowq/protocol/moves.py."""
     names = [one.value for one in guarded(move)]
-    command.add_argument("--without", choices=names, action="append", default=[], help="give this up; repeatable")
+    command.add_argument("--without", choices=names, action="append", default=[], help=text)
 
 
 def agreed() -> bool:

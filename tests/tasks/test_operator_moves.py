@@ -129,7 +129,7 @@ def test_a_move_does_not_leave_a_running_dependency_behind(you):
     source, target = you.queue(), you.queue()
     source.send("ship", after=source.send("charge"))
     source.receive()
-    with pytest.raises(RefusedError, match="That is in flight"):
+    with pytest.raises(RefusedError, match="That dependency is in flight"):
         you.run("move", source, target)
 
 

@@ -142,7 +142,7 @@ class BackupApi(Handlers):
         return await self._with_history(marks)
 
     async def _with_history(self, marks: dict[str, Mark]) -> dict[str, Mark]:
-        """Add where each history begins, by the replica that keeps most. Leave out the shards of which none tells."""
+        """Add where each history begins on the replica that keeps most. Leave out a shard if no replica tells that."""
         starts = defaultdict[str, list[_Starts]](list)
 
         async def ask(node: str) -> None:

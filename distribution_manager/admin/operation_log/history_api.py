@@ -42,8 +42,8 @@ class HistoryApi(Handlers):
         if keeps_statuses:
             raise RefusalError(
                 409,
-                "its log is erased, but the statuses and results of its tasks are not: run shadowq upgrade --finish, "
-                f"and then shadowq history {queue.name} --erase",
+                f"the log of {queue.name} is erased, but the statuses and results of its tasks are not: "
+                f"run shadowq upgrade --finish, and then shadowq history {queue.name} --erase",
             )
 
     async def _history(self, queue: QueueMetadata) -> QueueHistory:

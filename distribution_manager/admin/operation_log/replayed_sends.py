@@ -67,7 +67,7 @@ class Fates:
             elif fate is Fate.DELETED and detail != BY_OPERATOR:
                 self._done[shard][key] = True
         if len(self.awaited) + len(self._away) > REFERENCES_MAX:
-            raise MistakeError(f"over {REFERENCES_MAX:,} messages are awaited, or have left: replay a shorter range")
+            raise MistakeError(f"the range has over {REFERENCES_MAX:,} dependencies and moves: replay a shorter one")
 
     def is_return(self, shard: int, arrival: Arrival) -> bool:
         return type(arrival.command) is Undo or bool(self._returns[shard][arrival.key])
@@ -97,10 +97,12 @@ class Choice:
     async def read(self, logged: LoggedEntry, now_ms: int, counts: Counts) -> list[tuple[Arrival, tuple[str, ...]]]:
         """Return the entry's chosen sends, each with the ids that it has to wait for. ``counts`` gets the others."""
         chosen = []
-        for arrival in parents_first([one for one in arrivals(logged, counts) if not self._is_return(one)]):
+        sends = [one for one in arrivals(logged, counts) if not self.fates.is_return(self.shard, one)]
+        for arrival in parents_first(sends):
             content, (course, is_done) = arrival.content, self.fates.of(self.shard, arrival.key)
             options, is_chosen = content.task or NO_OPTIONS, False
             references = [(name, content.group_id) for name in options.after]
+            is_done &= not arrival.is_dead_letter  # A dead letter's deletion does not mean that it has run.
             if not self.wanted.takes(content):
                 pass
             elif course == MessageState.CANCELLED:
@@ -109,7 +111,7 @@ class Choice:
                 counts.waiting += 1
             elif moves.is_too_late(Move.REPLAY, options, now_ms, self.without):
                 counts.expired += 1
-            elif references and not await self._can_run(references, has_run=is_done and not _is_dead_letter(arrival)):
+            elif references and not await self._can_run(references, has_run=is_done):
                 counts.blocked += 1
             elif self._followers.is_sent_again(content):
                 counts.followers += 1
@@ -121,14 +123,11 @@ class Choice:
                 self._note(arrival, is_chosen=is_chosen, is_done=is_done)
         return sorted(chosen, key=lambda one: one[0].number)
 
-    def _is_return(self, arrival: Arrival) -> bool:
-        return self.fates.is_return(self.shard, arrival)
-
     def _note(self, arrival: Arrival, *, is_chosen: bool, is_done: bool) -> None:
         """A name refers to the newest task that has it."""
         own_id, group_id = message_id(*arrival.identity), arrival.content.group_id
         for one in self.fates.awaited & {(own_id, group_id), ((arrival.content.task or NO_OPTIONS).name, group_id)}:
-            self._is_done[one] = is_done and not _is_dead_letter(arrival)
+            self._is_done[one] = is_done
             self._replayed.pop(one, None)
             if is_chosen:
                 self._replayed[one] = own_id
@@ -140,8 +139,3 @@ class Choice:
             for one, status in zip(unknown, await self.describe(unknown), strict=True):
                 self._is_done[one] = status is not None and releases_dependents(status)
         return all(one in self._replayed or self._is_done[one] for one in references)
-
-
-def _is_dead_letter(arrival: Arrival) -> bool:
-    """Its deletion does not mean that it has run."""
-    return arrival.carried is not None and bool(arrival.carried.source) and not arrival.carried.redriven

@@ -44,6 +44,11 @@ class Arrival(NamedTuple):
     command: commands.Command
     carried: OutboxMessage | None = None
 
+    @property
+    def is_dead_letter(self) -> bool:
+        """An undeliverable copy is one too, although every copy counts as ``redriven``."""
+        return bool((carried := self.carried) and carried.source and (carried.copy or not carried.redriven))
+
 
 class Counts(msgspec.Struct):
     """``messages`` are put back, or would be. The others are left out: shadowq/admin/log.py describes them."""
@@ -117,11 +122,11 @@ def again(
     queue_delay_ms: int,
     after: tuple[str, ...] = (),
     without: Consent = NO_CONSENT,
-    is_marked: bool = True,
+    awaits_absent: bool = True,
 ) -> Content:
     """Return the content with which it comes back. It waits for the ids ``after``, and until it was due at first.
 
-    ``is_marked``: it also waits for dependencies that are unknown, or dead letters.
+    ``awaits_absent``: it also waits for dependencies that are unknown, or dead letters.
     """
     content, options, carried = arrival.content, arrival.content.task or NO_OPTIONS, arrival.carried
     delay_ms = queue_delay_ms if content.delay_ms is None else content.delay_ms
@@ -130,7 +135,7 @@ def again(
     due_ms = max(arrived_ms + delay_ms, options.delay_until_unix_ms)
     due_ms = due_ms if due_ms > max(now_ms, arrived_ms) else 0
     if content.task is not None or due_ms or after:
-        options = moves.as_of(options, due_ms, after, now_ms if after and is_marked else 0)
+        options = moves.as_of(options, due_ms, after, now_ms if after and awaits_absent else 0)
         content = replace(content, task=moves.carry(move, options, without))
     return reruns.marked(content, now_ms)
 
@@ -145,7 +150,7 @@ class MessageState(enum.IntEnum):
     REMOVED = 4
     DEAD_LETTERED = 5
     DELETED = 6
-    """This and the next mean that the undo's times and consumer match. Otherwise it has ENDED, or was REMOVED."""
+    """This and PURGED mean that the undo's times and consumer match. Otherwise the message has ENDED, or is REMOVED."""
     PURGED = 7
     """A message that an operator has deleted counts as purged if the undo asks for those: it has not run either."""
 
@@ -201,7 +206,7 @@ class Courses:
     begun_ms: int = 0
     found: int = 0
     operator_deletes: Marks = field(default_factory=Marks)
-    """An operator has deleted these in the range, and the undo does not ask for them."""
+    """An operator has deleted these messages in the range, and the undo does not ask for them."""
     has_operator_deletes: bool = False
     _marks: Marks = field(default_factory=Marks)
     _purges: list[tuple[int, MessageState]] = field(default_factory=list)

@@ -91,7 +91,7 @@ class Story:
             texts.append("the topic had no subscription")
 
     def correct(self, topic: str, subscriber: str, text: str) -> None:
-        """A publish only chooses its recipients. This says instead what became of one's copy."""
+        """Replace "took it" with what became of the subscriber's copy. A publish only chooses its recipients."""
         for moment in self.moments.get(topic, ()):
             moment.texts = [f"{subscriber} {text}" if one == f"{subscriber} took it" else one for one in moment.texts]
 
@@ -187,7 +187,7 @@ class Life:
         if not OUTBOX_NAME.fullmatch(command.source):
             return _SOURCES.get(command.source.partition("/")[0], "imported by a bridge") + named
         story.origins.append((command.source.partition("@")[0], carried))
-        if carried.source and (carried.copy or not carried.redriven):
+        if arrival.is_dead_letter:
             return f"arrived as a dead letter of {carried.source}"
         return ("arrived" if carried.copy else "moved here") + named
 

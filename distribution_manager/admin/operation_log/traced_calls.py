@@ -64,7 +64,7 @@ class Parent:
         self.references = sorted(self._own | self._celerys)
 
     def dependents_among(self, arrivals: list[Arrival]) -> list[Arrival]:
-        """Call it for each entry in order. After a later task has taken the name, that means the later task."""
+        """Call it for each entry in order. Once a later task has taken the name, the name refers to that task."""
         found = []
         for one in arrivals:
             options, envelope = one.content.task or NO_OPTIONS, envelope_of(one.content) if self._celerys else None

@@ -57,7 +57,7 @@ from shadowq.protocol.moves import NO_CONSENT, Consent, Move
 from shadowq.telemetry.logs import time_text
 
 RENEW_MS, LAPSED_MS = UNDO_HOLD_MS // 4, 3 * UNDO_HOLD_MS // 4
-"""So long after its last Undo, a shard with closed groups gets another one, or may be about to open them."""
+"""A shard with closed groups gets an Undo every RENEW_MS. After LAPSED_MS without one, it may be about to open them."""
 BEFORE_ALL = 1
 """A group that is closed behind this place delivers nothing."""
 
@@ -205,7 +205,7 @@ class _Undo:
         self._missing, self._found = self._missing + missing, self._found + courses.found
 
     async def _needed_after(self, shard: ShardKey, read: _Range) -> int:
-        """A message that came more than once, or left out of turn, is related to some that came before it."""
+        """Return where to start reading. A message that came twice, or left out of turn, is related to earlier ones."""
         reader, courses, seqs = self.readers[shard], read.courses, [read.after_seq]
         if courses.missing_key is not None:
             found = await reader.find([needle_for_key(Fate.ARRIVED, courses.missing_key)])
@@ -287,7 +287,7 @@ class _Undo:
     async def _send(
         self, survey: Survey, origin: ShardKey, places: dict[int, int], messages: list[OutboxMessage]
     ) -> None:
-        """``places``: see Undo. It has those of this batch."""
+        """``places`` has the old places of this batch's messages: see Undo."""
         awaited = {
             one.content.group_id: survey.fill(origin, one.content.group_id, places.get(one.number, one.number))
             for one in (messages if self.queue.fifo else ())

@@ -55,13 +55,9 @@ def _check_size(*collections: Sized) -> None:
         )
 
 
-def _is_dead_letter(arrival: Arrival) -> bool:
-    return bool((carried := arrival.carried) and carried.source and (carried.copy or not carried.redriven))
-
-
 def _options(arrival: Arrival) -> TaskOptions:
     """A dead letter asks nothing of its queue."""
-    return NO_OPTIONS if _is_dead_letter(arrival) else arrival.content.task or NO_OPTIONS
+    return NO_OPTIONS if arrival.is_dead_letter else arrival.content.task or NO_OPTIONS
 
 
 def _place(arrival: Arrival) -> int:
@@ -157,7 +153,7 @@ _STANDINGS: dict[int, _Standing] = {
 
 @dataclass(slots=True)
 class _Step:
-    """A task that has dependencies, or is one. ``parents``: by id, how it has named each."""
+    """A task that has dependencies, or is one. ``parents`` maps each one's id to the id or name that the task gave."""
 
     standing: _Standing
     where: InShard
@@ -198,9 +194,9 @@ class Survey:
         self.seqs: dict[ShardKey, tuple[int, int]] = {}
         """The first and the last entry that has a message to send."""
         self.waits = defaultdict[ShardKey, dict[str, list[Wait]]](dict)
-        """By group, those of the tasks that are in the queue."""
+        """By shard and group, this has what the tasks that are in the queue have to wait for again."""
         self.broken: dict[Property, str] = {}
-        """Why each of these cannot hold."""
+        """This has the reason for each property that cannot hold."""
         self._places = defaultdict[ShardKey, dict[str, array[int]]](dict)
         """By FIFO group, the places that the undo has yet to fill. They are negated, so that the next one is last."""
         self._taken = defaultdict[ShardKey, Marks](Marks)
@@ -211,9 +207,9 @@ class Survey:
         """The id of the newest task with each name, and which message that is if it comes back."""
         self._nameless: set[InShard] = set()
         self._unique_keys: dict[int, int] = {}
-        """The place of the first task that comes back with each."""
+        """By the hash of group and unique key, this has the place of the first task that comes back with it."""
         self._lost_keys: dict[int, str] = {}
-        """The id of the waiting task that has each of those now."""
+        """By the same hash, this has the id of a waiting task that has taken the key since."""
         self._last_places = defaultdict[_Standing, dict[str, int]](dict)
 
     def read(self, shard: ShardKey, logged: LoggedEntry) -> None:
@@ -321,8 +317,8 @@ class Survey:
         self._judge_dependents()
         if holders := list(self._lost_keys.values()):
             self.broken[Property.UNIQUE_KEY] = (
-                f"waiting tasks have taken {counted(len(holders), 'unique key')} of those to put back"
-                f" ({_examples(holders)}), so the same work may be done twice"
+                f"waiting tasks ({_examples(holders)}) have taken {counted(len(holders), 'unique key')}"
+                " of the tasks to put back, so the same work may be done twice"
             )
 
     def _standing_of(self, parent_id: str, step: _Step) -> _Standing:
@@ -381,7 +377,7 @@ class Survey:
                 self.broken.setdefault(Property.DEPENDENCIES, reason.format(f"({len(ids)} in all: {_examples(ids)})"))
 
     def _reasons(self, what: str) -> Iterator[tuple[_Standing, str]]:
-        """Yield how a message must not stand if it has to come after one that returns."""
+        """Yield each standing that a message must not have if it follows one that returns, with the refusal's text."""
         yield _Standing.DONE, f"the messages would run too late, since {what} has been handled {{}}"
         yield _Standing.MAY_RUN_NOW, f"{what} may be in flight {{}}: pause the queue, and wait until none is"
         if not self.is_whole:
@@ -410,11 +406,11 @@ class Survey:
         return -places[-1] if places else 0
 
     def messages(self, shard: ShardKey, logged: LoggedEntry, now_ms: int) -> Iterator[tuple[OutboxMessage, int]]:
-        """Yield those of this entry that come back, each with its place."""
+        """Yield the messages of this entry that come back, each with its place."""
         for arrival in parents_first(list(arrivals(logged))):
             if self._taken[shard][arrival.key]:
                 message = partial(OutboxMessage, arrival.key, arrival.identity, sent_ms=now_ms, target="")
-                if arrival.carried and _is_dead_letter(arrival):
+                if arrival.carried and arrival.is_dead_letter:
                     yield message(arrival.content, source=arrival.carried.source), _place(arrival)
                 else:
                     yield message(self._content(shard, arrival, logged.entry.unix_ms, now_ms)), _place(arrival)
@@ -428,15 +424,15 @@ class Survey:
     def _content(self, shard: ShardKey, arrival: Arrival, arrived_ms: int, now_ms: int) -> Content:
         """Consent costs a task only what cannot hold for it."""
         options, step = _options(arrival), self._steps.get(message_id(*arrival.identity)) if self._steps else None
-        is_marked = self.settings.rules.status_ms > 0 or (self.is_whole and options.unmet_unix_ms > 0)
+        awaits_absent = self.settings.rules.status_ms > 0 or (self.is_whole and options.unmet_unix_ms > 0)
         # A queue without statuses knows the tasks of one batch only by their names.
-        after = tuple(one if is_marked else step.parents[one] for one in self._unmet_parents(step)) if step else ()
+        after = tuple(one if awaits_absent else step.parents[one] for one in self._unmet_parents(step)) if step else ()
         lost = {
             Property.DEADLINE: moves.is_too_late(Move.UNDO, options, now_ms),
             Property.UNIQUE_KEY: hash((arrival.content.group_id, options.unique_key)) in self._lost_keys,
         }
         redo = partial(again, Move.UNDO, arrival, arrived_ms, now_ms, queue_delay_ms=self.settings.delay_ms)
-        content = redo(after=after, without=frozenset(filter(lost.get, self.without)), is_marked=is_marked)
+        content = redo(after=after, without=frozenset(filter(lost.get, self.without)), awaits_absent=awaits_absent)
         if content.task and (shard, arrival.key) in self._nameless:
             return replace(content, task=replace(content.task, name=""))
         return content

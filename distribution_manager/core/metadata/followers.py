@@ -17,7 +17,7 @@ from distribution_manager.core.queue_config.queue_attributes import ALLOWED_EXPO
 
 
 class Followers:
-    """``planned``: records that count instead of the directory's, by name. Only the first may state other pairs."""
+    """``planned`` has records that replace the directory's, by name. Only the first may change who follows whom."""
 
     def __init__(self, directory: Directory, planned: Mapping[str, QueueMetadata] = MappingProxyType({})) -> None:
         self._directory = directory
@@ -43,7 +43,7 @@ class Followers:
         return found
 
     def sources(self, queue: QueueMetadata) -> list[QueueMetadata]:
-        """Return the present sources. Its own record may have a newer copy of one than this manager has."""
+        """Return the present sources. The queue's record may have a newer copy of one than this manager has."""
         copies = {one.queue_id: one for one in queue.sources}
         found = _reachable(queue, self._direct_sources)
         return [max(one, copies.get(one.queue_id, one), key=lambda record: record.version) for one in found]

@@ -61,7 +61,7 @@ def protection_of(queue: QueueMetadata) -> dict[str, str]:
 
 
 def copy_for(follower: str, source: QueueMetadata) -> QueueMetadata:
-    """Return what protects the source and binds this follower. A consent frees it only if it has its whole name."""
+    """Return what protects the source and binds this follower. AllowedExports frees it by name, never by prefix."""
     attributes = protection_of(source) | {"Policy": source.attributes["Policy"] if has_deny(source) else ""}
     if follower in region_names(source.attributes.get(ALLOWED_EXPORTS, "")):
         attributes[ALLOWED_REGIONS] = ""
@@ -107,7 +107,7 @@ def following(queue: QueueMetadata, present: Sequence[QueueMetadata], former: Se
 
 
 def with_attributes(queue: QueueMetadata, changes: Mapping[str, str]) -> QueueMetadata:
-    """An empty value removes an attribute, and so do regions that exclude the preferred one."""
+    """An empty value removes an attribute. The preferred region goes if the new regions exclude it."""
     attributes = {**queue.attributes, **changes}
     regions = region_names(changes.get(ALLOWED_REGIONS, ""))
     if regions and attributes.get(PREFERRED_PRIMARY_REGION) not in regions:

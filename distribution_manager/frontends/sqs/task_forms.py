@@ -70,7 +70,7 @@ async def _fail(call: Call, queue: QueueMetadata, handles: list[str]) -> list[Re
 
 
 def is_redriven(message: Message) -> bool:
-    """Only a message that was sent with a unique key shows it: a redrive marks it, and once lifted the key instead."""
+    """Only a task that was sent with a unique key shows it. A redrive marks it, or before version 7 lifts its key."""
     task, attributes = message.content.task, message.content.attributes
     if task is None or (task.unique_key and not task.unmet_unix_ms):
         return False

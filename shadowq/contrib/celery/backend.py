@@ -26,7 +26,7 @@ from kombu.utils.functional import retry_over_time
 
 from shadowq.client.backoff import Backoff
 from shadowq.contrib.celery.chords import Header, Run, task_ids
-from shadowq.contrib.celery.reruns import FOLLOWS, RUN, run_of
+from shadowq.contrib.celery.reruns import FOLLOWS, RUN, next_run, run_of
 from shadowq.contrib.celery.store import Store
 from shadowq.contrib.queues import REGIONS, REGIONS_PROPERTY
 from shadowq.contrib.sqs_client import DEFAULT_REGION, Address, managers_at
@@ -181,7 +181,7 @@ class Backend(KeyValueStoreBackend):
                 raise ChordError(EXPIRED.format(request.group))
             if not (header and run.claim(task_id, round_id=round_id, fails=fails)):
                 return
-            later = {RUN: max(run_of(request) + 1, time.time_ns() // 1_000_000)} if round_id else {}
+            later = next_run(request) if round_id else {}
             body.set(**{FOLLOWS: request.group, ROUND: [run.id, round_id], **later})
             _send_body(body, header, parts)
         except ChordError as error:

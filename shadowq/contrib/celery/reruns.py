@@ -51,8 +51,13 @@ def ids_in(signatures: Any) -> Iterator[str]:
 
 
 def inherited(request: Any) -> dict[str, int]:
-    """Return the run of what this task sends as an option. It supersedes what the same undo has brought back."""
-    return {RUN: max(run + 1, time.time_ns() // 1_000_000)} if (run := run_of(request)) else {}
+    """Return the options for what this task sends, which are empty in its first run."""
+    return next_run(request) if run_of(request) else {}
+
+
+def next_run(request: Any) -> dict[str, int]:
+    """Return the option of a run that supersedes all that the same undo has brought back."""
+    return {RUN: max(run_of(request) + 1, time.time_ns() // 1_000_000)}
 
 
 def mark_followers(request: Any) -> None:

@@ -145,7 +145,7 @@ class Channel(virtual.Channel):
     confine_results: Callable[[str], None] | None = None
     """That worker's result backend learns new regions of a task queue through it."""
     protect_results: Callable[[str], None] | None = None
-    """It learns the task queue's name through this."""
+    """That backend learns through this which task queue's protection it has to follow."""
     _joins = False
     """This tells whether kombu is publishing a task in a transaction, which must not wait for declarations."""
 

@@ -31,7 +31,7 @@ from shadowq_tools.cli.confirmation import add_without, add_yes, confirm
 from shadowq_tools.cli.monitoring.operation_log import add_partial, add_range_command, range_of
 from shadowq_tools.cli.progress import ProgressBar
 
-RESULTS_GO: Final = "The statuses and results of finished tasks go too."
+RESULTS_GO: Final = "The statuses and results of finished tasks are erased too."
 LEFT_OUT: Final = {
     "waiting": "that are still in the queue (--waiting takes them too)",
     "cancelled": "that were cancelled",

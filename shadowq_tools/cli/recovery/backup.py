@@ -11,7 +11,7 @@ from typing import Any
 from shadowq.client.admin import Record
 from shadowq.now import utc_text
 from shadowq.protocol.limits import MIB
-from shadowq.protocol.moves import Move, Property, consent_in, guarded
+from shadowq.protocol.moves import Move, Property, consent_in
 from shadowq.text.tables import table
 from shadowq.text.terminal import FAILED, fail, notify
 from shadowq_tools.backup import check_and_prune, etcd_snapshots
@@ -39,6 +39,7 @@ from shadowq_tools.cli.arguments import (
     whole_number,
 )
 from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
+from shadowq_tools.cli.confirmation import add_without
 from shadowq_tools.cli.progress import ProgressBar
 
 
@@ -120,8 +121,7 @@ def _add_restore(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "--revive", action="append", default=[], metavar="NAME", help="also this revoked key or operator; as --queue"
     )
-    text = f"ignore what the queues were denied since: {', '.join(one.value for one in guarded(Move.RESTORE))}"
-    command.add_argument("--without", action="append", default=[], metavar="PROPERTY", help=text)
+    add_without(command, Move.RESTORE, "ignore later restrictions of this; repeatable")
     text = "go on although a later backup, which may have withdrawn rights, is damaged"
     command.add_argument("--skip-damaged", action="store_true", help=text)
     keys = command.add_mutually_exclusive_group()

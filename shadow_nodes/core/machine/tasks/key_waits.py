@@ -17,7 +17,7 @@ def wait(index: TaskIndex, task: Task, unique_key: str, *, blocks: bool) -> None
 
 
 def release(index: TaskIndex, task: Task) -> None:
-    """The task ends. It leaves the line, or gives its key to the next one, which a release of its own then frees."""
+    """The task ends. It leaves the line, or hands its key to the first one there, which a later step unblocks."""
     scoped = task.group_id, task.unique_key
     if is_holder := (holder := index.unique.get(scoped)) is not None and holder[0] == task.key:
         index.unique.pop(scoped)

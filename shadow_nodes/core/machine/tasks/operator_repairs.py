@@ -82,7 +82,7 @@ def _repair_one(state: State, command: Repair, key: int, number: int, content: C
 
 
 def has_earlier_dependency(state: State, task: Task) -> bool:
-    """A move goes by key, so it has passed that one over. At the target, the task would wait for it in vain."""
+    """A move goes by key, so an earlier dependency that is still here stays. The task would wait for it in vain."""
     awaited = (key for key in task.waits_for if 0 < key < task.key)
     return state.version >= versions.WHOLE_MOVES and any(state.index.tasks.get(key) is not None for key in awaited)
 

@@ -20,7 +20,7 @@ from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX, NO_OPTIONS, Phase, Task
 Change = Callable[[TaskOptions], TaskOptions]
 """It reads no state, because options that are on disk are changed only when they are read."""
 Leaving = Callable[[TaskOptions | None], TaskOptions | None]
-"""This is the same for a message that may have no options."""
+"""This is a Change for a message that may have no options."""
 
 
 def by_table(move: Move, without: Consent, resume: Change, due_unix_ms: int | None, now_unix_ms: int) -> Leaving:

@@ -81,7 +81,7 @@ def _later_beginning_ms(state: State, task: Task) -> int | None:
 
 
 def _has_active_parent(state: State, task: Task) -> bool:
-    """It may have come back behind a placeholder. One that is blocked, or that it holds up, may make a cycle."""
+    """A parent may be back behind a placeholder. If it is blocked, or held up by the task, that may be a cycle."""
     index, parents = state.index, state.index.parents.get(task.key)
     back = (index.tasks[key] for key in map(index.keys.get, () if parents is None else parents.ids) if key is not None)
     if state.settings.fifo and state.version >= versions.WHOLE_MOVES:
