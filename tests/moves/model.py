@@ -252,7 +252,7 @@ class Model:
             is_met = parent not in here and self.has_succeeded(parent)
             require(is_met, "dependencies", cause, f"{stay} runs before {parent.body}")
         for other in self.rivals(send, stay.queue) if stay.owes("unique key") else ():
-            is_free = other is stay or not (other.has_key and other.owes("unique key"))
+            is_free = other is stay or (stay.queue.fifo and other in batch) or not (other.has_key and other.owes("unique key"))
             require(is_free, "unique key", way, f"{stay} runs while {other.send.body} has its key")
         stay.has_key = True
         for other in self.ahead_of(stay):
@@ -328,7 +328,9 @@ class Model:
     def _why_failed(self, stay, doing):
         if self.is_held(stay) or stay.source is not None:
             return ""
+        failed = (one for one in self.stays if one.queue is stay.queue and one.end not in ("", "done"))
         here = {one.send for one in self.tasks(stay.queue)}
+        here -= {one.send for one in failed if self.has_twin(one)}
         rivals = [one for one in self.rivals(stay.send, stay.queue) if one is not stay]
         reasons = {
             "deadline": self.is_late(stay),
