@@ -180,7 +180,7 @@ def _finish(world, number, stay, then):
     world.look(then)
     if stay.result and stay.send.replies:
         events = sum(stay.result in row["body"] for row in world.listing("replies"))
-        is_right = events == 1 or (not events and not is_at_home(stay))
+        is_right = events == 1 or (not events and (not is_at_home(stay) or world.has_twin(stay)))
         require(is_right, "new outcome", stay.way, f"{stay} has sent {events} completion events")
         world.reached[f"completion event after: {stay.way}"] += events
 

@@ -174,6 +174,11 @@ class Model:
         same = (one for one in self.stays if one.send.body == stay.send.body and one.queue is stay.queue)
         return any(one.copy is not stay.copy for one in same)
 
+    def _twin_parents(self, stay):
+        """Nothing says on which of these copies the task depends."""
+        parents = (one for one in self.stays if one.queue is stay.queue and one.send in stay.send.parents)
+        return [one for one in parents if self.has_twin(one)]
+
     def has_succeeded(self, send):
         return any(one.send is send and one.end == "done" and not one.is_undone for one in self.stays)
 
@@ -193,6 +198,8 @@ class Model:
         if not stay.is_released and stay.latest_due_s > now_s:
             return False
         if any(one.send in stay.send.parents for one in self.tasks(queue)):
+            return False
+        if any(one.end != "done" for one in self._twin_parents(stay)):
             return False
         if not stay.has_key and any(one is not stay for one in self.rivals(stay.send, queue)):
             return False
@@ -252,7 +259,11 @@ class Model:
             is_met = parent not in here and self.has_succeeded(parent)
             require(is_met, "dependencies", cause, f"{stay} runs before {parent.body}")
         for other in self.rivals(send, stay.queue) if stay.owes("unique key") else ():
-            is_free = other is stay or (stay.queue.fifo and other in batch) or not (other.has_key and other.owes("unique key"))
+            is_free = (
+                other is stay
+                or (stay.queue.fifo and other in batch)
+                or not (other.has_key and other.owes("unique key"))
+            )
             require(is_free, "unique key", way, f"{stay} runs while {other.send.body} has its key")
         stay.has_key = True
         for other in self.ahead_of(stay):
@@ -264,6 +275,7 @@ class Model:
         left = self.live(queue)
         here = {one.send for one in left}
         excused = {one for one in left if one.unmet - here or (queue.fifo and one.is_orphan and one.unmet)}
+        excused |= {stay for stay in left if any(one.end not in ("", "done") for one in self._twin_parents(stay))}
         for _ in left:
             for stay in left:
                 others = [*self.ahead_of(stay), *self.rivals(stay.send, queue)]
@@ -328,14 +340,12 @@ class Model:
     def _why_failed(self, stay, doing):
         if self.is_held(stay) or stay.source is not None:
             return ""
-        failed = (one for one in self.stays if one.queue is stay.queue and one.end not in ("", "done"))
         here = {one.send for one in self.tasks(stay.queue)}
-        here -= {one.send for one in failed if self.has_twin(one)}
         rivals = [one for one in self.rivals(stay.send, stay.queue) if one is not stay]
         reasons = {
             "deadline": self.is_late(stay),
             "attempts": self.is_exhausted(stay) and doing == "receive",
-            "dependency": stay.unmet - here,
+            "dependency": stay.unmet - here or any(one.end not in ("", "done") for one in self._twin_parents(stay)),
             "unique key": stay.row is None and stay.queue.dead is not None and rivals,
         }
         return next((why for why, applies in reasons.items() if applies), "")

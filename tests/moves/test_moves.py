@@ -42,6 +42,7 @@ def test_a_move_that_drops_an_option_is_found_and_shrunk(monkeypatch, lost, opti
         Step(2, "statuses", {"queue": "orders"}),
         Step(3, "copy", {"queue": "orders", "into": "other", "dry_run": True}),
         Step(4, "send", {"queue": "other", "key": "k"}),
+        Step(5, "receive", {"queue": "other"}),
     ]
     shortest = shrink(run_steps(1, Setup(topic=True), steps))
     assert (shortest.kind, shortest.setup) == (kind, Setup())
