@@ -28,7 +28,7 @@ from distribution_manager.core.etcd.transactions import KeyValue, Outcome, Trans
 from distribution_manager.core.events import CopiesUndeliverable, OutboxRead
 from distribution_manager.core.manager_messages import Verdict
 from distribution_manager.core.queue_config.keeper_queues import keeper_name
-from distribution_manager.core.queue_config.queue_attributes import redrive_policy
+from distribution_manager.core.queue_config.queue_attributes import dead_letter_queue
 from distribution_manager.core.queue_config.regions import leaves_regions
 from distribution_manager.core.queue_config.shard_layout import places_by_shard
 from distribution_manager.core.recovery.unlisted_queues import UnlistedQueues
@@ -95,7 +95,7 @@ class _Delivery:
 
     def _dead_letter_queue(self) -> str:
         """Return the source's dead-letter queue, or "". In the source itself, a copy would repeat its original."""
-        name, _ = redrive_policy(self._source.attributes.get("RedrivePolicy", "")) or ("", 0)
+        name = dead_letter_queue(self._source)
         return "" if name in (self._name, self._source.name) else name
 
     def _is_closed(self, target: QueueMetadata, message: OutboxMessage) -> bool:
@@ -213,11 +213,11 @@ def _target_instead(run: list[OutboxMessage], source: QueueMetadata) -> str:
 
     Dead letters go to the queue that the policy names now. Without a policy they return, as redriven messages do.
     """
-    policy = None if run[0].redriven else redrive_policy(source.attributes.get("RedrivePolicy", ""))
-    if policy is not None and policy[0] != run[0].target:
-        return policy[0]
+    dead = "" if run[0].redriven else dead_letter_queue(source)
+    if dead not in ("", run[0].target):
+        return dead
     # A dead letter that returns unasked may break a FIFO queue's order, or run a task that has failed.
-    return source.name if policy is None or not (source.fifo or any(one.content.task for one in run)) else ""
+    return source.name if not dead or not (source.fifo or any(one.content.task for one in run)) else ""
 
 
 def _returning(message: OutboxMessage) -> OutboxMessage:

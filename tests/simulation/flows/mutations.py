@@ -33,7 +33,7 @@ FLOW_MUTATIONS = (
         "targets",
         "dead letters wait for the former queue",
         DELIVERY,
-        "        return policy[0]\n",
+        "        return dead\n",
         '        return ""\n',
     ),
     _fault(
