@@ -187,8 +187,8 @@ _WORKFLOW_FAULTS = (
     (
         "dependencies: a redriven task waits for no dead letter",
         DEPENDENCIES,
-        "_wait_for(state, task, placeholder(task.group_id, ids[-1]))",
-        "pass",
+        "else:\n                _wait_for(state, task, placeholder(task.group_id, ids[-1]))",
+        "else:\n                pass",
     ),
     (
         "dead letters: a child that comes first fails",
