@@ -103,7 +103,7 @@ class Stay:
     is_doubtful: bool = False
     has_key: bool = False
     is_released: bool = False
-    is_undone: bool = False
+    undone_s: float = math.inf
     row: dict | None = None
     receives: int = 0
     held_until_s: float = 0
@@ -115,6 +115,10 @@ class Stay:
     @property
     def send(self):
         return self.copy.send
+
+    @property
+    def is_undone(self):
+        return self.undone_s < math.inf
 
     @property
     def latest_due_s(self):
@@ -183,10 +187,16 @@ class Model:
         return any(one.send is send and one.end == "done" and not one.is_undone for one in self.stays)
 
     def _knows_success(self, stay, parent, until_s=math.inf):
-        """Whether the parent has succeeded in a queue of this message, before the message left that queue."""
-        runs = (one for one in self.stays if one.send is parent and one.queue is stay.queue and not one.source)
-        if any(one.end == "done" and not one.is_undone and one.ended_s <= until_s for one in runs):
+        """Whether the parent has succeeded in a queue of this message, before the message left that queue.
+
+        An undo takes that success back for the messages that are in its queue, or return there.
+        """
+        here = [one for one in self.stays if one.queue is stay.queue and not one.source]
+        runs = [one for one in here if one.send is parent and one.end == "done"]
+        if any(one.ended_s <= until_s <= one.undone_s for one in runs):
             return True
+        if runs and until_s == math.inf and sum(one.copy is stay.copy for one in here) > 1:
+            return False
         former = stay.previous
         return former is not None and self._knows_success(former, parent, min(former.ended_s, stay.arrived_s))
 
@@ -308,7 +318,7 @@ class Model:
         for stay in arrived:
             stay.copy.waived |= stay.waives - {"regions"}
             if stay.way == "undo":
-                stay.previous.is_undone = True
+                stay.previous.undone_s = self.now()
         for stay in arrived:
             self._link(stay, arrived)
         dead_letters = self._explain(missing, strangers, doing)

@@ -368,7 +368,7 @@ class Survey:
                 )
             elif waits := self._waits_of(task_id):
                 dependents[step.standing].append(task_id)
-                if step.standing in _IN_QUEUE:
+                if step.standing is not _Standing.DONE:  # A dead letter or a moved task may return.
                     self.waits[step.where[0]].setdefault(step.group, []).extend(waits)
         self.counts.dependents = len(dependents[_Standing.DONE])
         self.counts.dependent_ids = dependents[_Standing.DONE][:DEPENDENTS_NAMED_MAX]

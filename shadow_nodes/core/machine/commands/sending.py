@@ -221,6 +221,8 @@ def accept(state: State, command: Accept, session: int, counter: int) -> int:
         delivery = _first_delivery(state, message.content) if message.copy else FRESH
         if not source:
             enqueue.need_task_mode(state, message.content)
+        if batch and fifo:
+            dependencies.link_before_twin(state, batch, message_id)
         key = state.table.next_key
         enqueue.add(state, state.table.make(message.content, message_id, sent_ms, source, delivery, past=past), batch)
         if message_id != message.message_id:

@@ -8,12 +8,15 @@ Invariant: a task is BLOCKED exactly while it ``waits_for`` others. Only names w
 task, and managers refuse a batch with a cycle. Placeholders may form one, which the retention period ends.
 """
 
+from msgspec.structs import replace
+
 from shadow_nodes.core.machine import log_versions
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import bridge_loans, completion, priority_order, retention, status
 from shadow_nodes.core.machine.tasks.task_index import MAY_RETURN, Parents, Task, is_placeholder, placeholder
 from shadowq.protocol import versions
 from shadowq.protocol.history import BY_OPERATOR
+from shadowq.protocol.ids import message_id as id_text
 from shadowq.protocol.tasks import (
     EXCLUSIVE_KEY_PREFIX,
     MOVED_AHEAD,
@@ -37,6 +40,13 @@ def link(state: State, batch: Batch) -> None:
             completion.fail(state, task, Action.DEAD_LETTER, Phase.DROPPED, "another task has its exclusive key")
         else:
             _go_on(state, task, failure)
+
+
+def link_before_twin(state: State, batch: Batch, identity: tuple[int, int, int]) -> None:
+    """A second copy of a task takes over its id. The FIFO tasks ahead of that copy depend on the first one."""
+    if state.version >= versions.WHOLE_MOVES and state.index.keys.get(id_text(*identity)) is not None:
+        link(state, batch)
+        batch.clear()
 
 
 def _wait_for_all(state: State, task: Task, options: TaskOptions) -> str:
@@ -101,6 +111,8 @@ def wait_again(state: State, task_id: str, parent_id: str) -> None:
     """An undo will bring a dependency back, so the task waits for that one's next end. A consumer keeps what it has."""
     index = state.index
     task = index.tasks.get(index.keys.get(task_id) or 0)
+    if task is None:
+        _note_for_return(state, task_id, parent_id)
     if task is None or task.phase is Phase.IN_FLIGHT:
         return
     if (key := placeholder(task.group_id, parent_id)) not in task.waits_for:
@@ -108,6 +120,22 @@ def wait_again(state: State, task_id: str, parent_id: str) -> None:
     parents = index.parents.get(task.key) or Parents(())
     index.parents.put(task.key, Parents(tuple(dict.fromkeys((*parents.ids, parent_id))), parents.failure))
     priority_order.move(state, task, Phase.BLOCKED)
+
+
+def _note_for_return(state: State, task_id: str, parent_id: str) -> None:
+    """The task has left with this dependency met, so its options lack it. Its status keeps it for ``with_undone``."""
+    since_ms, left = state.index.ended.get(task_id) or (0, None)
+    if left is not None and left.phase in {Phase.DEAD_LETTERED, Phase.MOVED} and parent_id not in left.waits_for:
+        state.index.ended.put(task_id, (since_ms, replace(left, waits_for=(*left.waits_for, parent_id))))
+
+
+def with_undone(state: State, task: Task, options: TaskOptions) -> TaskOptions:
+    """Add the dependencies that an undo has brought back while the task was in another queue."""
+    _, left = state.index.ended.get(task.id) or (0, None)
+    if left is None or not left.waits_for:
+        return options
+    undone = (one for one in left.waits_for if status.look_up(state, one, task.group_id) is not None)
+    return replace(options, after=tuple(dict.fromkeys((*options.after, *undone))))
 
 
 def _is_guessed(state: State, reference: str, task: Task, other: Task | Status, options: TaskOptions) -> bool:

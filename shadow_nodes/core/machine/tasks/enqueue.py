@@ -143,6 +143,8 @@ def _make_task(state: State, message: Message, batch: dependencies.Batch) -> Non
         task.id = message_id(*identity)
         index.keys.put(task.id, task.key)
         _apply_options(state, task, options)
+        if options is not NO_OPTIONS:
+            options = dependencies.with_undone(state, task, options)
     if not delivery.number:
         task.due_ms, task.delivery = max(task.due_ms, delivery.until_ms), FRESH
     if not state.settings.fifo:

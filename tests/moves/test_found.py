@@ -1,0 +1,37 @@
+"""The shortest examples of faults that random examples have found. They stay the same when the dice change."""
+
+import pytest
+
+from tests.moves.examples import Step, run_steps
+from tests.moves.world import Setup
+
+ORDERS, OUT, BACK = {"queue": "orders"}, {"queue": "orders", "into": "other"}, {"queue": "other", "into": "orders"}
+CHARGE, SHIP = ("send", ORDERS | {"group": "a"}), ("send", ORDERS | {"group": "a", "after": ("m1",)})
+SWALLOW, FAIL = ("receive", ORDERS | {"then": "swallow"}), ("receive", ORDERS | {"then": "fail"})
+UNDO, REDRIVE = ("undo", ORDERS), ("redrive", {"queue": "orders-dead"})
+FOUND = {
+    "a redriven task waits for an undone dependency": (
+        Setup(dead_letters=("own", "")),
+        [CHARGE, SHIP, SWALLOW, FAIL, UNDO, ("restart", {}), REDRIVE],
+    ),
+    "a task that is moved back waits for an undone dependency": (
+        Setup(),
+        [CHARGE, SHIP, SWALLOW, ("move", OUT), UNDO, ("move", BACK)],
+    ),
+    "a task that is moved back ahead of its dependency is not dropped": (
+        Setup(),
+        [CHARGE, SHIP, SWALLOW, UNDO, ("move", OUT), ("move", BACK | {"hang_up": True})],
+    ),
+    "two copies of a FIFO workflow arrive whole": (
+        Setup(fifo=True),
+        [CHARGE, SHIP, ("copy", OUT), ("copy", OUT), ("copy", BACK)],
+    ),
+}
+
+
+@pytest.mark.parametrize("name", FOUND)
+def test_found(name):
+    setup, steps = FOUND[name]
+    example = run_steps(1, setup, [Step(number, *one) for number, one in enumerate(steps, 1)])
+    assert not example.kind, str(example)
+    assert not example.reached["end: failed"] - steps.count(FAIL)
