@@ -230,7 +230,7 @@ class MessageBrowser:
         by_target: dict[str, list[Found]] = defaultdict(list)
         move, now_ms = MOVES.get(job.verb), self._queues.unix_ms
         for one in found:
-            is_late = move is not None and moves.is_too_late(move, one.message.content.task, now_ms, job.without)
+            is_late = move is not None and moves.is_too_late(move, one.message.content, now_ms, job.without)
             if is_late and (move is Move.COPY or not _has_consumer(one)):  # The target might drop it.
                 step.expired += 1
             else:

@@ -14,6 +14,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from shadowq.protocol import reruns
+from shadowq.protocol.commands import Content
 from shadowq.protocol.errors import RejectedError
 from shadowq.protocol.task_options import FIELD_OF_ATTRIBUTE
 from shadowq.protocol.tasks import NO_OPTIONS, TaskOptions
@@ -155,9 +157,10 @@ def carries(move: Move, attribute: str) -> bool:
     return FIELD_OF_ATTRIBUTE.get(attribute.lower()) not in _left_behind(move, NO_CONSENT)
 
 
-def is_too_late(move: Move, options: TaskOptions | None, unix_ms: int, without: Consent = NO_CONSENT) -> bool:
+def is_too_late(move: Move, content: Content, unix_ms: int, without: Consent = NO_CONSENT) -> bool:
     """Return whether the task would not run after the move, because its deadline has passed."""
-    return options is not None and 0 < options.expires_unix_ms <= unix_ms and holds(move, Property.DEADLINE, without)
+    deadline_unix_ms = (content.task or NO_OPTIONS).expires_unix_ms or reruns.deadline_unix_ms(content)
+    return 0 < deadline_unix_ms <= unix_ms and holds(move, Property.DEADLINE, without)
 
 
 @cache

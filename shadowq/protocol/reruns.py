@@ -7,6 +7,9 @@ Those inherit the run, and name what they follow. shadowq/contrib/celery/reruns.
 Invariant: no other message changes. Senders control all that is read here, so nothing raises.
 """
 
+import contextlib
+import json
+from datetime import datetime
 from operator import itemgetter
 
 import msgspec
@@ -26,6 +29,7 @@ class _Headers(msgspec.Struct):
     task: str
     id: str
     group: str | None = None
+    expires: object = None
 
 
 class _Properties(msgspec.Struct):
@@ -43,6 +47,25 @@ def envelope_of(content: Content) -> Envelope | None:
         return msgspec.json.decode(content.body, type=Envelope) if content.body.startswith('{"body"') else None
     except msgspec.MsgspecError, RecursionError:
         return None
+
+
+def deadline_unix_ms(content: Content) -> int:
+    """Return a task's ``expires``, which its worker enforces. It is 0 if there is none, or if it lacks a zone."""
+    if (envelope := envelope_of(content)) and isinstance(text := envelope.headers.expires, str):
+        with contextlib.suppress(ValueError):
+            if (moment := datetime.fromisoformat(text)).tzinfo:
+                return max(1, int(moment.timestamp() * 1000))
+    return 0
+
+
+def without_missed_deadline(content: Content, now_unix_ms: int) -> Content:
+    """Return the content with which a task runs although its ``expires`` has passed."""
+    if 0 < deadline_unix_ms(content) <= now_unix_ms:
+        with contextlib.suppress(ValueError, RecursionError):
+            envelope = json.loads(content.body)
+            envelope["headers"]["expires"] = None
+            return replace(content, body=json.dumps(envelope, ensure_ascii=False))
+    return content
 
 
 def marked(content: Content, now_unix_ms: int) -> Content:

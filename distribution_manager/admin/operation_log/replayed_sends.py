@@ -109,7 +109,7 @@ class Choice:
                 counts.cancelled += 1
             elif course == MessageState.WAITS and not self.takes_waiting:
                 counts.waiting += 1
-            elif moves.is_too_late(Move.REPLAY, options, now_ms, self.without):
+            elif moves.is_too_late(Move.REPLAY, content, now_ms, self.without):
                 counts.expired += 1
             elif references and not await self._can_run(references, has_run=is_done):
                 counts.blocked += 1

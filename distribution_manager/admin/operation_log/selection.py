@@ -137,6 +137,8 @@ def again(
     if content.task is not None or due_ms or after:
         options = moves.as_of(options, due_ms, after, now_ms if after and awaits_absent else 0)
         content = replace(content, task=moves.carry(move, options, without))
+    if not moves.holds(move, moves.Property.DEADLINE, without):
+        content = reruns.without_missed_deadline(content, now_ms)
     return reruns.marked(content, now_ms)
 
 

@@ -253,7 +253,7 @@ class Survey:
             return _STANDINGS.get(course, _Standing.FAILED)
         if is_sent_again:
             counts.followers += 1
-        elif moves.is_too_late(Move.UNDO, _options(arrival), self.now_ms, self.without):
+        elif moves.is_too_late(Move.UNDO, arrival.content, self.now_ms, self.without):
             counts.expired += 1
         else:
             return _Standing.RETURNS
@@ -428,7 +428,7 @@ class Survey:
         # A queue without statuses knows the tasks of one batch only by their names.
         after = tuple(one if awaits_absent else step.parents[one] for one in self._unmet_parents(step)) if step else ()
         lost = {
-            Property.DEADLINE: moves.is_too_late(Move.UNDO, options, now_ms),
+            Property.DEADLINE: moves.is_too_late(Move.UNDO, arrival.content, now_ms),
             Property.UNIQUE_KEY: hash((arrival.content.group_id, options.unique_key)) in self._lost_keys,
         }
         redo = partial(again, Move.UNDO, arrival, arrived_ms, now_ms, queue_delay_ms=self.settings.delay_ms)
