@@ -42,6 +42,7 @@ from shadowq_tools.backup import succession
 from shadowq_tools.backup.check_and_prune import damaged_chunks
 from shadowq_tools.backup.create import read_catalog, read_marks
 from shadowq_tools.backup.errors import BackupError, DamagedError
+from shadowq_tools.backup.forecast import Forecast, forecast
 from shadowq_tools.backup.later_rights import confined, restricted
 from shadowq_tools.backup.new_records import placed_anywhere, renamed
 from shadowq_tools.backup.repository import Repository
@@ -60,15 +61,17 @@ class Restored(NamedTuple):
 
     ``revoked``: the access keys and operators that are left out. ``owns_place``: the cluster may back up there.
     ``restricted``: by a queue's new name, what follows later changes: attributes, "sources" and "history".
+    Only a dry run has ``forecasts``.
     """
 
     plan: Plan
-    queues: dict[str, int | None]
+    queues: dict[str, int]
     done_before: list[str]
     access_records: int
     revoked: list[str]
     owns_place: bool
     restricted: dict[str, list[str]]
+    forecasts: dict[str, Forecast]
 
 
 def restore(admin: AdminClient, repository: Repository, wish: Wish, work: Work, *, dry_run: bool = False) -> Restored:
@@ -174,13 +177,19 @@ class _Restorer:
         done_before = sorted(set(self._plan.names.values()) - set(names))
         changes = {name: found for name, one in zip(names, self._left, strict=True) if (found := self._changes(one))}
         added = len(self._credentials.keys() - self._catalog.access.credentials().keys())
-        done = Restored(self._plan, dict.fromkeys(names), done_before, added, self._skipped, self._owns_place, changes)
+        done = Restored(self._plan, {}, done_before, added, self._skipped, self._owns_place, changes, {})
         if dry_run:
-            return done
+            shards = sum(len(queue.shard_keys) for queue in self._left)
+            seen = dict(zip(names, self._work.each("counting", shards, self._left, self._forecast), strict=True))
+            return done._replace(queues={name: one.messages for name, one in seen.items()}, forecasts=seen)
         succession.repeat_revocations(self._admin, self._revoked, self._catalog)
         self._reserve({})
         counts = self._work.each("restoring", len(self._chunks), self._left, self._restore_queue, self._is_small)
         return done._replace(queues=dict(zip(names, counts, strict=True)), access_records=self._restore_access(check=0))
+
+    def _forecast(self, queue: QueueMetadata) -> Forecast:
+        shards = [(self._plan.shards[one], self._plan.manifest.shards[one]) for one in queue.shard_keys]
+        return forecast(self._repository, shards, self._catalog.unix_ms, self._work)
 
     def _changes(self, queue: QueueMetadata) -> list[str]:
         before, after = (self._record(one).attributes for one in (self._saved[queue.name], queue))

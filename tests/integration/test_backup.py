@@ -137,7 +137,7 @@ def test_a_deleted_queue_is_back_with_order_and_deduplication_but_old_receipts_a
     assert "full restore needs an empty cluster" in place.restore(status=1)
     assert "only for a FIFO queue" in place.restore("--as", "q", status=1)
     queues.call("delete_queue", "q.fifo")
-    assert (place.restore("--dry-run")["queues"], queues.names()) == ({"q.fifo": None}, [])
+    assert (place.restore("--dry-run")["queues"], queues.names()) == ({"q.fifo": 3}, [])
 
     assert place.restore()["queues"] == {"q.fifo": 3}
     assert send("deleted") == deleted["MessageId"]
@@ -233,6 +233,24 @@ def test_a_new_backup_lacks_what_has_left_the_history(
     assert until(backed_up_without_it) if ending == "--keep=1s" else backed_up_without_it()
     until(lambda: place.backup("create")["written_bytes"] < 2_000)
     assert (place.restore("--as", "old")["queues"], queues.bodies("old")) == ({"old": 1}, ["waits"])
+
+
+def test_a_dry_run_counts_messages_and_missed_deadlines(
+    cluster: LocalCluster, queues: Queues, place: Place, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    now_s = int(time.time())
+    queues.create("q", "plain")
+    for hours in 1, 3:
+        deadline = {"shadowq.expires-at": {"DataType": "String", "StringValue": str(now_s + hours * 3_600)}}
+        queues.call("send_message", "q", MessageBody="offer", MessageAttributes=deadline)
+    place.backup("create")
+    later = replace(read_catalog(cluster.admin), unix_ms=1000 * (now_s + 2 * 3_600))
+    monkeypatch.setattr("shadowq_tools.backup.restore.read_catalog", lambda _: later)
+    shown = place.restore("--as", "old", "--dry-run")
+    assert (shown["queues"], shown["expired"], shown["estimated"]) == ({"old": 3}, {"old": 1}, [])
+    monkeypatch.setattr("shadowq_tools.backup.forecast.REBUILT_BYTES_MAX", 0)
+    shown = place.restore("--as", "old", "--dry-run")
+    assert (shown["queues"], shown["expired"], shown["estimated"]) == ({"old": 3}, {}, ["old"])
 
 
 def test_a_new_backup_lacks_the_statuses_of_a_long_erasure(queues: Queues, place: Place) -> None:

@@ -12,11 +12,12 @@ from shadowq.client.admin import Record
 from shadowq.now import utc_text
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.moves import Move, Property, consent_in
-from shadowq.text.tables import table
+from shadowq.text.tables import counted, table
 from shadowq.text.terminal import FAILED, fail, notify
 from shadowq_tools.backup import check_and_prune, etcd_snapshots
 from shadowq_tools.backup.create import ANY_REGION, create, lost_messages, report
 from shadowq_tools.backup.errors import BackupError, DamagedError
+from shadowq_tools.backup.forecast import Forecast
 from shadowq_tools.backup.key_file import read_spellings
 from shadowq_tools.backup.manifest import Manifest
 from shadowq_tools.backup.repository import Repository, open_repository
@@ -340,7 +341,7 @@ def run_restore(options: argparse.Namespace) -> int:
         done = restore(admin_client(options), repository, wish, work, dry_run=options.dry_run)
     number, time = done.plan.manifest.number, utc_text(options.at or done.plan.manifest.unix_ms)
     lines = [f"{'would restore' if options.dry_run else 'restored'} from backup {number}, as of {time}:"]
-    lines += [f"  {name}" if count is None else f"  {name}: {count:,} messages" for name, count in done.queues.items()]
+    lines += [f"  {name}: {_contents(count, done.forecasts.get(name))}" for name, count in done.queues.items()]
     lines += [f"  {name}: unchanged, since it was restored before" for name in done.done_before]
     lines += [f"  access keys and operators: {done.access_records}"] if done.access_records or wish.only_keys else []
     lines += [f"{name} follows later changes of {_listed(changes)}" for name, changes in done.restricted.items()]
@@ -355,6 +356,8 @@ def run_restore(options: argparse.Namespace) -> int:
         "backup": number,
         "time": time,
         "queues": done.queues,
+        "expired": {name: one.expired for name, one in done.forecasts.items() if one.expired},
+        "estimated": [name for name, one in done.forecasts.items() if not one.is_exact],
         "restored_before": done.done_before,
         "access_records": done.access_records,
         "revoked": done.revoked,
@@ -364,6 +367,13 @@ def run_restore(options: argparse.Namespace) -> int:
     }
     print_result(options, shown, "\n".join(lines))
     return _warn(done.plan.warnings)
+
+
+def _contents(count: int, forecast: Forecast | None) -> str:
+    text = counted(count, "message")
+    if forecast and not forecast.is_exact:
+        return f"about {text} at the backup's time; it is too large to look for tasks that are past their deadline"
+    return f"{text}, of which {forecast.expired:,} would miss their deadline" if forecast and forecast.expired else text
 
 
 def _moment(text: str) -> int:
