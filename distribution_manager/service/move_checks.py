@@ -58,7 +58,7 @@ class MoveChecks:
         """Raises ConsentError."""
         has_blocked = STATUS_RETENTION in self.queue.attributes and any(one.delayed for one in summaries)
         checks_order = self.queue.fifo and self.is_partial and self._is_guarded(Property.ORDER)
-        checks_links = self.move is Move.MOVE and has_blocked and self._is_guarded(Property.DEPENDENCIES)
+        checks_links = self.target is not None and has_blocked and self._is_guarded(Property.DEPENDENCIES)
         lacks_statuses = self.target is not None and STATUS_RETENTION not in self.target.attributes
         is_old = version < versions.WHOLE_MOVES and self.move is not Move.COPY
         try:
@@ -109,7 +109,9 @@ class MoveChecks:
             return
         async for one in self.scan(Filter(), False):
             parent, runs = message_id(*one.message.message_id), one.phase is Phase.IN_FLIGHT
-            if child := dependents.get((parent, runs or not await self._is_chosen(one))):
+            is_copy = self.move is Move.COPY  # It takes tasks in flight too, and leaves all of them to those that stay.
+            runs, stays = runs and not is_copy, not await self._is_chosen(one)
+            if (stays or not is_copy) and (child := dependents.get((parent, runs or stays))):
                 remedy = f"That dependency is in flight: pause {self.queue.name}, and let it end" if runs else _WHOLE
                 reason = f"This would separate the task {child} from {parent}, which it waits for. {remedy}"
                 self._refuse(Property.DEPENDENCIES, reason)

@@ -1,6 +1,6 @@
 """A queue's history: its operation log, traces, and the progress of a replay or an undo."""
 
-from typing import Required, TypedDict
+from typing import NotRequired, Required, TypedDict
 
 ACCEPT_GAPS = ". To accept an incomplete result, add --partial"
 """The text of an error ends like this if the history lacks something."""
@@ -103,12 +103,18 @@ class SetHistoryQuery(TypedDict):
 
 
 class QueueHistory(TypedDict):
-    """``seconds``: null if the nodes' default applies. ``horizon_ms``: it is complete since then; 0: it is whole."""
+    """``seconds``: null if the nodes' default applies. ``horizon_ms``: it is complete since then; 0: it is whole.
+
+    After an erasure, ``also_erased`` names the dead-letter queues that follow this one. ``not_erased`` names the other
+    queues to which it passes messages or results.
+    """
 
     queue: str
     seconds: int | None
     horizon_ms: int
     created_ms: int
+    also_erased: NotRequired[list[str]]
+    not_erased: NotRequired[list[str]]
 
 
 Line = TypedDict("Line", {"type": Required[str], "from": int, "next": int, "seq": int, "text": str}, total=False)

@@ -96,8 +96,10 @@ def shorten_history(world, number, queue):
 
 def erase(world, number, queue):
     world.service.admin("POST", "history/erase", queue=queue.name)
-    queue.erased_s = queue.forgotten_s = world.now()
-    queue.has_gaps = True
+    for one in world.queues.values():
+        if queue in (one, one.follows):
+            one.erased_s = one.forgotten_s = world.now()
+            one.has_gaps = True
     world.look("erase")
 
 

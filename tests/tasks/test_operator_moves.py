@@ -1,6 +1,7 @@
 """Replays, moves, copies and redrives keep what a send has promised. The whole service runs on virtual time."""
 
 import json
+from datetime import UTC, datetime
 
 import pytest
 
@@ -38,7 +39,7 @@ class Operator:
             start, *_, counts = self.service.admin("POST", "replay", **query)
             counts = start | counts | {"done": counts["messages"]}
         else:
-            query |= {"queue": source.name, "act": verb, "to": target and target.name, "job": "job", "bodies": 1}
+            query = {"queue": source.name, "act": verb, "to": target and target.name, "job": "job", "bodies": 1} | query
             counts, cursor = dict.fromkeys(("done", "expired", "in_flight"), 0), "0"
             while cursor:
                 (step,) = self.service.admin("POST", "messages", cursor=cursor, **query)
@@ -261,3 +262,59 @@ def test_before_the_upgrade_a_move_refuses_what_it_would_lose(monkeypatch):
                 you.run("move", source, target, name=name)
         assert you.run("move", source, target, name="offer", without="deadline")["done"] == 1
         assert (you.run("copy", source, target)["done"], you.work(target)) == (2, [["offer"]])
+
+
+def celery_task(name, expires_s):
+    headers = {"task": name, "id": name, "expires": datetime.fromtimestamp(expires_s, UTC).isoformat()}
+    return json.dumps({"body": "", "headers": headers, "properties": {}})
+
+
+@pytest.mark.parametrize("verb", ["undo", "replay", "copy", "move", "redrive"])
+def test_a_celery_task_past_its_expires_needs_consent(you, verb):
+    (queue, dead), other, since_ms = you.with_dead_letters(), you.queue(), int(1000 * you.service.now())
+    for name, seconds in ("late", 60), ("timely", HOUR_S):
+        queue.send(celery_task(name, you.service.now() + seconds), priority=1)
+    if verb in ("undo", "redrive"):
+        you.work(queue, fails=verb == "redrive")
+    you.service.wait(120)
+    source, target = (dead, None) if verb == "redrive" else (queue, other)
+
+    def run(**query):
+        if verb == "undo":
+            counts = you.service.admin("POST", "undo", queue=queue.name, since_ms=since_ms, **query)[-1]
+        else:
+            counts = you.run(verb, source, target, **query)
+        arrived = you.work(queue if verb in ("undo", "redrive") else other)
+        return counts["expired"], [json.loads(body)["headers"] for some in arrived for body in some]
+
+    expired, (timely,) = run()
+    assert (expired, timely["task"], bool(timely["expires"])) == (1, "timely", True)
+    expired, (late, *_) = run(without="deadline", **{"job": "other"} if verb == "copy" else {})
+    assert (expired, late["task"]) == (0, "late")
+    assert late["expires"] is None or verb not in ("undo", "replay"), "a worker lifts it only for the other moves"
+
+
+def test_a_copy_takes_a_dependent_only_with_its_dependency(you):
+    source, target = you.queue(), you.queue()
+    source.send("charge", name="charge")
+    source.send("ship", name="ship", after="charge")
+    with pytest.raises(RefusedError, match=r"would separate.*--without dependencies"):
+        you.run("copy", source, target, name="ship")
+    assert you.run("copy", source, you.queue(), name="charge")["done"] == 1
+    source.receive()
+    assert (you.run("copy", source, target)["done"], you.work(target)) == (2, [["charge"], ["ship"]])
+
+
+def test_an_erasure_reaches_the_automatic_dead_letter_queue_and_names_the_other_queues(you):
+    (queue, dead), (plain, its_own) = you.with_dead_letters(), you.with_dead_letters()
+    results = you.queue(ProtectLike=queue.name)
+    you.set_queue_attributes(QueueUrl=dead.url, Attributes={"ProtectLike": queue.name})
+    for source, target, is_erased in (queue, dead, True), (plain, its_own, False):
+        source.send("payroll", priority=1)
+        assert (you.work(source, fails=True), you.work(target)) == ([["payroll"]], [["payroll"]])
+        (answer,) = you.service.admin("POST", "history/erase", queue=source.name)
+        you.service.wait(1)
+        log = you.service.admin("GET", "log", queue=target.name, bodies=1, partial=1)
+        assert ("payroll" not in str(log)) is is_erased
+        wanted = ([dead.name], [results.name]) if is_erased else ([], [its_own.name])
+        assert (answer["also_erased"], answer["not_erased"]) == wanted

@@ -75,7 +75,9 @@ def _add_grants(command: argparse.ArgumentParser) -> None:
         metavar="ACTIONS:TOPICS",
         help="e.g. 'Publish:orders-*'; may be repeated ('' for none). The key then has only the queues of --allow",
     )
-    command.add_argument("--full-access", action="store_true", help="allow every action on every queue and topic")
+    command.add_argument(
+        "--full-access", action="store_true", help="allow every action but ShortenHistory on every queue and topic"
+    )
 
 
 def _add_expiry(command: argparse.ArgumentParser, default: str) -> None:

@@ -31,7 +31,7 @@ from shadowq_tools.cli.confirmation import add_without, add_yes, confirm
 from shadowq_tools.cli.monitoring.operation_log import add_partial, add_range_command, range_of
 from shadowq_tools.cli.progress import ProgressBar
 
-RESULTS_GO: Final = "The statuses and results of finished tasks are erased too."
+RESULTS_GO: Final = "Finished tasks' statuses and results, and an automatic dead-letter queue's history, go too."
 LEFT_OUT: Final = {
     "waiting": "that are still in the queue (--waiting takes them too)",
     "cancelled": "that were cancelled",
@@ -135,9 +135,12 @@ def run_history(options: argparse.Namespace) -> None:
 def _history_text(history: QueueHistory, *, is_erased: bool) -> str:
     queue, seconds = history["queue"], history["seconds"]
     if is_erased or seconds == 0:
-        return (
-            f"{queue} {'has had its history erased' if is_erased else 'keeps no history'}. Backups keep what they have."
-        )
+        text = f"{queue} {'has had its history erased' if is_erased else 'keeps no history'}."
+        if names := history.get("also_erased"):
+            text += f" Also erased: {', '.join(names)}."
+        if names := history.get("not_erased"):
+            text += f" Not erased, though they may have its messages or results: {', '.join(names)}."
+        return f"{text} Backups keep what they have."
     start = time_text((history["horizon_ms"] or history["created_ms"]) / 1000)
     period = (
         "the nodes' default period" if seconds is None else str(timedelta(seconds=seconds)).removesuffix(", 0:00:00")
