@@ -1,9 +1,9 @@
 """``/admin/history``: shows since when a queue's history is complete, sets its period, and erases it."""
 
+from distribution_manager.admin.administrators import administrator
 from distribution_manager.admin.handlers import Handlers
 from distribution_manager.admin.operation_log.log_api import LOG_ERRORS, author
 from distribution_manager.admin.operation_log.log_reader import horizon_ms
-from distribution_manager.admin.queues.administrators import administrator
 from distribution_manager.admin.route_dispatch import Call, RefusalError, handles
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.queue_config.history_attributes import HISTORY, history_ms

@@ -7,8 +7,8 @@ from itertools import zip_longest
 
 import msgspec
 
+from distribution_manager.admin.administrators import ERRORS, administrator, audit, invocation_of
 from distribution_manager.admin.handlers import AdminContext, Handlers, refuse_topic
-from distribution_manager.admin.queues.administrators import ERRORS, administrator, audit, invocation_of
 from distribution_manager.admin.queues.bounds import check_same, ends_in
 from distribution_manager.admin.route_dispatch import Call, RefusalError, handles
 from distribution_manager.core.etcd.records import QueueMetadata

@@ -3,9 +3,9 @@
 from typing import Any
 
 from distribution_manager.access.principals import Principal
+from distribution_manager.admin.administrators import invocation_of
 from distribution_manager.admin.handlers import Handlers
 from distribution_manager.admin.operator_auth import CALLER
-from distribution_manager.admin.queues.administrators import invocation_of
 from distribution_manager.admin.route_dispatch import Call, Errors, RefusalError, handles
 from distribution_manager.core.metadata.queue_transactions import ShardConflictError
 from distribution_manager.core.queue_config.pause_attributes import PAUSE_REASON, PAUSED, PAUSED_UNTIL, pause_of

@@ -8,9 +8,9 @@ from typing import Any
 
 import msgspec
 
+from distribution_manager.admin.administrators import ERRORS, administrator, audit, invocation_of
 from distribution_manager.admin.handlers import AdminContext, Handlers
 from distribution_manager.admin.operation_log.trace_steps import why_not
-from distribution_manager.admin.queues.administrators import ERRORS, administrator, audit, invocation_of
 from distribution_manager.admin.queues.messages_api import given_attribute
 from distribution_manager.admin.route_dispatch import Call, RefusalError, handles
 from distribution_manager.core.etcd.records import QueueMetadata
