@@ -172,6 +172,11 @@ sim: $(READY) ## deterministic simulation with faults (MINUTES=10 JOBS=2, or ARG
 	$(BIN)/python -m tests.simulation --jobs $(JOBS) $(if $(ARGS),$(ARGS),--minutes $(MINUTES) --start $$(date +%s))
 	$(if $(ARGS),,$(BIN)/python -m tests.simulation --jobs $(JOBS) --profile tasks --minutes $(TASK_MINUTES) --start $$(date +%s))
 
+# It prints the shortest example of each broken promise, and how far it has come: see docs/simulation.md.
+SEEDS ?= 1-10000
+moves: $(READY) ## random undos, replays, moves and redrives against a model (SEEDS=1-10000 JOBS=2, ARGS=--counts)
+	$(BIN)/python -m tests.moves --seeds $(SEEDS) --jobs $(JOBS) $(ARGS)
+
 # For another version of PostgreSQL, put its initdb first on the PATH.
 test-postgresql: $(READY) postgresql ## the PostgreSQL store, and the drills with every node on it
 	$(BIN)/pytest -rs -k postgres tests/unit/shadow_nodes/storage tests/drills/test_postgresql.py $(ARGS)
