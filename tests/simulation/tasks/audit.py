@@ -24,6 +24,7 @@ from shadowq.protocol.tasks import (
     TaskOptions,
     WorkReport,
 )
+from shadowq.protocol.versions import WHOLE_MOVES
 from tests.simulation.history import History, MessageId
 from tests.simulation.tasks import promises, resumption
 from tests.simulation.tasks.evidence import Evidence, Move
@@ -108,6 +109,8 @@ class Audit:
                 self._move(count, command.began_unix_ms or unix_ms)
             case commands.Repair(), _:
                 self._move(refusals.count(None), unix_ms)
+            case commands.Upgrade(version), _:
+                self.ledger.is_old &= version < WHOLE_MOVES
             case commands.Purge(), _:
                 self._purge()
             case commands.Configure(), _:
@@ -194,7 +197,7 @@ class Audit:
         message = Message(
             identity, content, options, now_ms, begins_ms + delay_ms, (begins_ms, begins_ms), advantage_ms
         )
-        message.alive_ms = now_ms
+        message.alive_ms, message.is_old = now_ms, ledger.is_old
         if options.expires_unix_ms:
             deadline_ms = options.expires_unix_ms - ledger.unix_offset_ms
             message.deadline_ms = deadline_ms, deadline_ms
@@ -222,7 +225,8 @@ class Audit:
             message.known_from_seq = ledger.seq
         if message.options.name:
             ledger.names[message.group, message.options.name] = message
-        if (key := message.options.unique_key) and not (ledger.is_timed(key) and all(self._possible_holders(message))):
+        key = message.options.unique_key
+        if key and (ledger.is_old or not (ledger.is_timed(key) and all(self._possible_holders(message)))):
             self._unique.setdefault((message.group, key), []).append(message)
 
     def _send(self, name: OperationId, contents: list[Content], result: Result | None) -> None:
@@ -352,6 +356,8 @@ class Audit:
             options = TaskOptions(options.priority, name=options.name, reply_to=options.reply_to)
             kept = ("after", "unmet_unix_ms", "delay_until_unix_ms", "expires_unix_ms", "unique_key")
             options = msgspec.structs.replace(options, **{name: getattr(brought, name) for name in kept})
+            if ledger.is_old and brought.unmet_unix_ms and not ledger.settings.rules.status_ms:  # It only holds it.
+                options = TaskOptions(options.priority, name=options.name, reply_to=options.reply_to)
         return self._make(identity, arrival.content, options, 0)
 
     def _move(self, count: int, began_unix_ms: int) -> None:
@@ -362,7 +368,7 @@ class Audit:
         if len(numbers) < count:
             ledger.report("lost", f"of {count} redriven messages, {len(numbers)} have arrived")
         for number in numbers:
-            evidence.moves[number] = Move(began_unix_ms)
+            evidence.moves[number] = Move(began_unix_ms, ledger.is_old)
             ledger.is_redriven, message = True, ledger.messages[message_id(*evidence.redriven[number])]
             if message.ends or message.in_flight_until_ms > ledger.now_ms:
                 ledger.report("redrives", f"{message} was moved while it was in flight, or after its end")

@@ -29,6 +29,7 @@ class Move(NamedTuple):
     """How a dead letter has left its dead-letter queue. An operator's move is a redrive that begins with it."""
 
     began_unix_ms: int
+    is_old: bool = False
 
 
 @dataclass

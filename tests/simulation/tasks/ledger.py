@@ -68,6 +68,8 @@ class Message:
     may_be_task: bool = False
     may_lack_key: bool = False
     """Until it is delivered: its unique key may have been taken when it was redriven."""
+    is_old: bool = False
+    """It has arrived before version 7."""
     key_holders: list[Message] = field(default_factory=list)
     """Those that may have had its key then, or have waited for it."""
     former: Message | None = None
@@ -117,6 +119,8 @@ class Ledger:
         """Budgets are so large that each entry does all the work that is due."""
         self.bounds = {**BOUNDS, **bounds}
         self.settings = Settings()
+        self.is_old = True
+        """It works at a version before 7, whose redrives lift most keys and times."""
         self.seq = self.now_ms = self.unix_offset_ms = 0
         self.unix_offsets_ms: set[int] = set()
         self.courses: list[Message] = []
@@ -167,6 +171,8 @@ class Ledger:
         if message.ends:
             return message.ends
         rules, ends = self.settings.rules, set()
+        if message.may_lack_key and message.is_old:
+            ends.add("dead-lettered")
         if self.may_be_over(message):
             ends |= self._expiries(message)
         if message.in_flight_until_ms <= self.now_ms:
@@ -332,8 +338,10 @@ class Ledger:
 
     def is_released(self, message: Message) -> bool:
         """Whether it certainly waits for no dependency or key any more, unless a dependency has made it fail."""
-        if message.may_lack_key and not (
-            self.prompt and all(0 < one.ended_seq < self.seq for one in message.key_holders)
+        if (
+            message.may_lack_key
+            and not message.is_old
+            and not (self.prompt and all(0 < one.ended_seq < self.seq for one in message.key_holders))
         ):
             return False
         return all(self.prompt and self._has_ended(one) for one in message.dependencies)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from shadowq.protocol.commands import OutboxMessage
-from shadowq.protocol.tasks import Action, TaskOptions
+from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX, Action, TaskOptions
 from tests.simulation.tasks import promises
 from tests.simulation.tasks.evidence import Move
 from tests.simulation.tasks.ledger import Dependency, Ledger, Message
@@ -15,9 +15,12 @@ def check_arrival(ledger: Ledger, former: Message, arrival: OutboxMessage, move:
     if arrival.resumes != keeps_statuses:
         ledger.report("redrives", f"{former} {'keeps' if arrival.resumes else 'loses'} its id")
     options = arrival.content.task or TaskOptions()
-    if options.unique_key != former.options.unique_key:
+    is_old, key = move.is_old or former.is_old, former.options.unique_key
+    may_lose_key = is_old and not (key.startswith(EXCLUSIVE_KEY_PREFIX) and keeps_statuses)
+    if options.unique_key not in {key, "" if may_lose_key else key}:
         ledger.report("redrives", f"{former} has brought the key {options.unique_key!r}")
-    _check_times(ledger, former, options)
+    if keeps_statuses or not is_old:
+        _check_times(ledger, former, options, is_old=is_old)
     if not keeps_statuses or (not options.after and all(map(ledger.may_be_met, former.dependencies))):
         return
     if not (_may_have_waited(ledger, former) and _may_bring(ledger, former, options.after)):
@@ -29,13 +32,15 @@ def check_arrival(ledger: Ledger, former: Message, arrival: OutboxMessage, move:
         ledger.report("redrives", f"{former} forgives failures until {options.unmet_unix_ms}, not {latest_ms}")
 
 
-def _check_times(ledger: Ledger, former: Message, options: TaskOptions) -> None:
-    """A due time stays if it had not passed when the task left. A deadline always stays."""
+def _check_times(ledger: Ledger, former: Message, options: TaskOptions, *, is_old: bool) -> None:
+    """A due time stays if it had not passed when the task left. Since version 7, a deadline always stays."""
     earliest_ms, latest_ms = ledger.left_ms(former)
     delays = {former.due_ms + one for one in ledger.unix_offsets_ms if former.due_ms > earliest_ms}
-    if options.delay_ms or options.delay_until_unix_ms not in delays | ({0} if former.due_ms <= latest_ms else set()):
+    delays |= {0} if former.due_ms <= latest_ms or (is_old and not options.after) else set()
+    if options.delay_ms or options.delay_until_unix_ms not in delays:
         ledger.report("redrives", f"{former} is delayed until {options.delay_until_unix_ms}, not one of {delays}")
-    if options.expires_unix_ms != former.options.expires_unix_ms:
+    may_end = is_old and (former.deadline_ms[0] <= latest_ms or not options.after)
+    if options.expires_unix_ms != former.options.expires_unix_ms and (options.expires_unix_ms or not may_end):
         ledger.report("redrives", f"{former} has brought the deadline {options.expires_unix_ms}")
     ledger.reached["a redriven task keeps its delay"] += options.delay_until_unix_ms > 0
     ledger.reached["a redriven task keeps its deadline"] += options.expires_unix_ms > 0
@@ -93,7 +98,13 @@ def link(ledger: Ledger, message: Message, later: list[Message], holders: list[M
             ledger.add_reader(other, message, is_certain=ledger.must_know(other))
         if len(possible) == 1:
             ledger.reached[f"a redriven task's dependency: {min(possible)}"] += 1
-    if any(holders) and not ledger.is_timed(message.options.unique_key):
+    if any(holders) and ledger.is_old:
+        message.may_lack_key = message.options.unique_key.startswith(EXCLUSIVE_KEY_PREFIX)
+        ledger.reached["a redriven task finds its key taken"] += all(holders)
+        if message.may_lack_key and all(holders):
+            ledger.end(message, frozenset({"dead-lettered"}))
+            return
+    elif any(holders) and not ledger.is_timed(message.options.unique_key):
         message.may_lack_key, message.key_holders = not ledger.settings.fifo, [one for one in holders if one]
         ledger.reached["a redriven task finds its key taken"] += all(holders)
     action = ledger.settings.rules.on_failed_dependency
