@@ -56,7 +56,8 @@ class MoveChecks:
 
     async def run(self, summaries: list[Summary], version: int) -> None:
         """Raises ConsentError."""
-        has_blocked = STATUS_RETENTION in self.queue.attributes and any(one.delayed for one in summaries)
+        has_delayed = any(one.delayed for one in summaries)
+        has_blocked = has_delayed and STATUS_RETENTION in self.queue.attributes
         checks_order = self.queue.fifo and self.is_partial and self._is_guarded(Property.ORDER)
         checks_links = self.target is not None and has_blocked and self._is_guarded(Property.DEPENDENCIES)
         lacks_statuses = self.target is not None and STATUS_RETENTION not in self.target.attributes
@@ -73,9 +74,15 @@ class MoveChecks:
                     async for one in self.scan(None, True):
                         self._check_options(one, is_old=is_old)
         except TimeoutError:
-            reason = f"Queue {self.queue.name} is too long to check in time whether this would split a group. {_WHOLE}"
+            too_long = f"Queue {self.queue.name} is too long to check in time"
+            reason = f"{too_long} whether this would split a group. {_WHOLE}"
             self._refuse(Property.ORDER, reason * checks_order)
             self._refuse(Property.DEPENDENCIES, reason * (checks_links and self.is_partial))
+            if self.target is not None and has_blocked:
+                check_statuses(self.move, self.target, self.without)
+            if is_old and has_delayed:
+                raise ConsentError(f"{too_long}, and messages could lose their delay {_UPGRADE}") from None
+            self._refuse(Property.DEADLINE, f"{too_long}, and tasks could lose their deadline {_UPGRADE}" * is_old)
 
     def _is_guarded(self, promise: Property) -> bool:
         return promise in moves.guarded(self.move) and promise not in self.without
@@ -109,7 +116,9 @@ class MoveChecks:
             return
         async for one in self.scan(Filter(), False):
             parent, runs = message_id(*one.message.message_id), one.phase is Phase.IN_FLIGHT
-            is_copy = self.move is Move.COPY  # It takes tasks in flight too, and leaves all of them to those that stay.
+            is_copy = (
+                self.move is Move.COPY
+            )  # A copy takes tasks in flight too, and takes nothing from those that stay.
             runs, stays = runs and not is_copy, not await self._is_chosen(one)
             if (stays or not is_copy) and (child := dependents.get((parent, runs or stays))):
                 remedy = f"That dependency is in flight: pause {self.queue.name}, and let it end" if runs else _WHOLE

@@ -240,13 +240,27 @@ def test_a_resumed_replay_knows_the_dependencies_of_its_first_part(you):
     assert you.work(target) == [["charge"], ["ship"]]
 
 
-def test_a_check_that_takes_too_long_refuses_only_a_partial_move(you, monkeypatch):
+def test_a_check_that_takes_too_long_refuses_only_what_may_break(you, monkeypatch):
     monkeypatch.setattr(move_checks, "CHECK_SECONDS_MAX", 0)
     source, target = you.queue(), you.queue()
     source.send("ship", name="ship", after=source.send("charge"))
     with pytest.raises(RefusedError, match="too long to check"):
         you.run("move", source, target, name="ship")
+    with pytest.raises(RefusedError, match="Set its StatusRetentionSeconds"):
+        you.run("move", source, you.queue(statuses=False))
     assert (you.run("move", source, target)["done"], you.work(target)) == (2, [["charge"], ["ship"]])
+
+
+@pytest.mark.parametrize(("option", "lost"), [("delay_seconds", "delay"), ("expires_at", "deadline")])
+def test_before_the_upgrade_a_move_refuses_what_it_cannot_check_in_time(monkeypatch, option, lost):
+    monkeypatch.setattr("tests.moves.service.NEWEST", 6)
+    monkeypatch.setattr(move_checks, "CHECK_SECONDS_MAX", 0)
+    with virtual_world(0) as loop, Service(loop, small=False) as service:
+        you = Operator(service)
+        source, target = you.queue(), you.queue()
+        source.send("task", **{option: HOUR_S + int(service.now()) * (option == "expires_at")})
+        with pytest.raises(RefusedError, match=f"lose their {lost} until you run shadowq upgrade --finish"):
+            you.run("move", source, target)
 
 
 def test_before_the_upgrade_a_move_refuses_what_it_would_lose(monkeypatch):

@@ -12,7 +12,7 @@ A message **stays** in its source while it needs that property. A **new** proper
 - The outcome is status, result, receive count and retention.
 - Protection is the queue's Deny, encryption and history.
 - Move FIFO groups and workflows whole. Workflows need `StatusRetentionSeconds` at the target.
-- Replayed and copied messages join their group's end.
+- Replayed, copied, moved and redriven messages join their group's end.
 - A task whose unique key is taken waits for its holder.
 - A restore keeps the state of its time."""
 

@@ -253,7 +253,7 @@ class Survey:
             return _STANDINGS.get(course, _Standing.FAILED)
         if is_sent_again:
             counts.followers += 1
-        elif moves.is_too_late(Move.UNDO, arrival.content, self.now_ms, self.without):
+        elif not arrival.is_dead_letter and moves.is_too_late(Move.UNDO, arrival.content, self.now_ms, self.without):
             counts.expired += 1
         else:
             return _Standing.RETURNS

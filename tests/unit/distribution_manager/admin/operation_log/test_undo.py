@@ -419,6 +419,15 @@ async def test_a_task_past_its_deadline_is_left_out_unless_that_is_given_up(crea
     assert queue.consume() == ["late"]
 
 
+async def test_a_dead_letter_comes_back_although_its_deadline_has_passed(create):
+    queue = await create({})
+    content = Content("late", task=TaskOptions(expires_unix_ms=queue.now - 1))
+    queue.do(Accept("x", [OutboxMessage(1, (9, 1, 0), content, queue.now, "", "work")]))
+    queue.do(Purge())
+    end = await queue.undo()
+    assert (end.messages, end.expired, queue.consume()) == (1, 0, ["late"])
+
+
 async def test_an_undone_task_holds_its_unique_key(create):
     queue = await create({})
     first = queue.put("pay", unique_key="17")
