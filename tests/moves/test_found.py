@@ -26,6 +26,10 @@ FOUND = {
         Setup(fifo=True),
         [CHARGE, SHIP, ("copy", OUT), ("copy", OUT), ("copy", BACK)],
     ),
+    "a replay takes no return of two copies for a send": (
+        Setup(),
+        [CHARGE, *[("copy", OUT)] * 2, ("move", BACK), ("move", OUT), ("replay", BACK | {"waiting": True})],
+    ),
 }
 
 

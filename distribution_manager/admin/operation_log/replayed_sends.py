@@ -46,6 +46,8 @@ class Fates:
         self._done = defaultdict[int, Marks](Marks)
         self._returns = defaultdict[int, Marks](Marks)
         self._away: dict[Identity, Place] = {}
+        self._twins: dict[Place, Place] = {}
+        """Copies share an id. For a message that is away, this has the copy that left before it."""
         self._next: dict[Place, Place] = {}
 
     def read(self, shard: int, logged: LoggedEntry) -> None:
@@ -61,12 +63,16 @@ class Fates:
                 self._returns[shard][one.key] = True
             elif type(one.command) is Accept and (former := self._away.pop(one.carried.message_id, None)):
                 self._next[former], self._returns[shard][one.key] = (shard, one.key), True
+                if former in self._twins:
+                    self._away[one.carried.message_id] = self._twins.pop(former)
         for fate, key, identity, detail in logged.events:
             if fate is Fate.REMOVED and self._arrived[shard][key]:
+                if identity in self._away:
+                    self._twins[shard, key] = self._away[identity]
                 self._away[identity] = shard, key
             elif fate is Fate.DELETED and detail != BY_OPERATOR:
                 self._done[shard][key] = True
-        if len(self.awaited) + len(self._away) > REFERENCES_MAX:
+        if len(self.awaited) + len(self._away) + len(self._twins) > REFERENCES_MAX:
             raise MistakeError(f"the range has over {REFERENCES_MAX:,} dependencies and moves: replay a shorter one")
 
     def is_return(self, shard: int, arrival: Arrival) -> bool:
