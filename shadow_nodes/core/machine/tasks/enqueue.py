@@ -181,7 +181,7 @@ def _take_unique_key(state: State, task: Task, unique_key: str) -> None:
     index, unique_ms, scoped = state.index, state.settings.rules.unique_ms, (task.group_id, unique_key)
     if state.version >= versions.WHOLE_MOVES and _holder_of(state, *scoped) is not None:
         if not index.unique[scoped][2]:  # A key that is held for a time only keeps sends out.
-            key_waits.wait(index, task, unique_key, blocks=not state.settings.fifo)
+            key_waits.wait(index, task, unique_key, is_fifo=state.settings.fifo)
         return
     if is_exclusive(state, unique_key):
         unique_ms = 0

@@ -2,18 +2,27 @@
 
 Model: both were accepted as tasks of their own, so both run. The newcomer joins a line, which is a placeholder.
 Whenever the holder ends, in whatever way, the first of the line gets the key in the same step. A standard queue blocks
-those that wait. A FIFO queue does not: its order keeps them apart, and an undo may put one before the holder.
+those that wait, except one that the holder depends on. A FIFO queue blocks none: its order keeps them apart, and an
+undo may put one before the holder.
 Invariant: the key is taken for as long as any of them is in the queue.
 """
 
 from shadow_nodes.core.machine.tasks.task_index import Task, TaskIndex, placeholder
 
 
-def wait(index: TaskIndex, task: Task, unique_key: str, *, blocks: bool) -> None:
+def wait(index: TaskIndex, task: Task, unique_key: str, *, is_fifo: bool) -> None:
     """The caller saves the task, and links it if it is blocked (dependencies.py)."""
-    line = _line(task.group_id, unique_key)
+    line, holder = _line(task.group_id, unique_key), index.tasks[index.unique[task.group_id, unique_key][0]]
+    blocks = not is_fifo and set(holder.waits_for).isdisjoint(index.keys_awaiting(task))
     task.unique_key, task.waits_for = unique_key, (line,) * blocks
     index.dependents.put((line, task.key), True)
+
+
+def awaited_holder(index: TaskIndex, task: Task) -> Task | None:
+    """Return the holder of the task's key, if that blocks the task."""
+    scoped = task.group_id, task.unique_key
+    holder = index.unique.get(scoped) if task.waits_for and _line(*scoped) in task.waits_for else None
+    return None if holder is None else index.tasks.get(holder[0])
 
 
 def release(index: TaskIndex, task: Task) -> None:

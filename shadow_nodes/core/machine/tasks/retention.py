@@ -5,9 +5,11 @@ retry or for another task: it is moved on instead. Other messages expire as in S
 Invariant: no task is kept for ever unless its worker asks for that, since no cycle of tasks moves a period on.
 """
 
+from collections.abc import Iterator
+
 from shadow_nodes.core.machine import dead_letters, log_versions
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.tasks import completion
+from shadow_nodes.core.machine.tasks import completion, key_waits
 from shadow_nodes.core.machine.tasks.priority_order import place_of
 from shadow_nodes.core.machine.tasks.task_index import Task
 from shadowq.protocol import versions
@@ -72,6 +74,8 @@ def _later_beginning_ms(state: State, task: Task) -> int | None:
         return task.delivery.until_ms - state.settings.retention_ms
     if any(_may_release(state, key) for key in task.waits_for) or _has_active_parent(state, task):
         return state.now_ms
+    if (holder := key_waits.awaited_holder(state.index, task)) is not None:  # Older tasks alone make no cycle.
+        return state.now_ms if holder.key < task.key or holder.phase is not Phase.BLOCKED else None
     if state.settings.fifo:  # it lasts as long as the task that holds it up
         head = state.index.tasks[state.index.groups[task.group_id].head]
         if head.key != task.key:  # if the head's period is over too, its review may come next
@@ -83,7 +87,8 @@ def _later_beginning_ms(state: State, task: Task) -> int | None:
 def _has_active_parent(state: State, task: Task) -> bool:
     """A parent may be back behind a placeholder. If it is blocked, or held up by the task, that may be a cycle."""
     index, parents = state.index, state.index.parents.get(task.key)
-    back = (index.tasks[key] for key in map(index.keys.get, () if parents is None else parents.ids) if key is not None)
+    keys = filter(None, map(index.keys.get, () if parents is None else parents.ids))
+    back: Iterator[Task] = filter(None, map(index.tasks.get, keys))  # One that is just arriving has only its key yet.
     if state.settings.fifo and state.version >= versions.WHOLE_MOVES:
         back = (one for one in back if place_of(state, one) < place_of(state, task))
     return any(one.phase is not Phase.BLOCKED for one in back)

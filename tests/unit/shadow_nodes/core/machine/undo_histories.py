@@ -26,6 +26,10 @@ class UndoHistories(RedriveHistories):
 class WholeUndoHistories(UndoHistories):
     """The undos also name old places, close groups, and let tasks wait again. Since version 7."""
 
+    def coming_back(self, message):
+        """A redriven task keeps its unique key and its deadline."""
+        return replace(super().coming_back(message), content=message.content)
+
     def command(self, drawn):
         command, chance = super().command(drawn), self.chance
         if not isinstance(command, Undo):
