@@ -49,6 +49,7 @@ from shadow_nodes.core.machine.tasks import (
     worker_reports,
 )
 from shadow_nodes.core.store_interface import Row, RowChanges
+from shadowq.protocol import versions
 from shadowq.protocol.browsing import Browse, Browsed
 from shadowq.protocol.commands import (
     NO_END,
@@ -364,7 +365,7 @@ class Machine:
             case Undo() | EraseHistory() if state.sealed or state.version < log_versions.HISTORY:
                 return _SEALED if state.sealed else Refused(Refusal.NOT_UPGRADED)
             case Undo():
-                if command.messages and size_limits.is_reached(state):
+                if (command.messages or state.version < versions.WHOLE_MOVES) and size_limits.is_reached(state):
                     return Refused(Refusal.FULL)
                 return undoing.undo(state, command, session, counter, self.applied.seq + 1)
             case EraseHistory():

@@ -40,6 +40,7 @@ from shadowq.protocol.commands import (
     Session,
     Submit,
     Tick,
+    Undo,
     Upgrade,
 )
 from shadowq.protocol.errors import RejectedError
@@ -299,6 +300,13 @@ async def test_before_the_upgrade_is_finished_waiting_messages_need_consent(crea
         await queue.undo()
     await queue.undo(Property.ORDER)
     assert queue.consume() == ["b", "a"]
+
+
+@pytest.mark.parametrize("version", [6, 7])
+async def test_a_full_queue_refuses_an_empty_undo_only_beside_the_last_release(create, version):
+    queue = await swallowed(create, "", "a", {}, version=version)
+    queue.do(Configure(replace(settings_of(queue.metadata), version=3, messages_max=1)))
+    assert (queue.do(Undo(queue.metadata.home, [])) == Refused(Refusal.FULL)) == (version == 6)
 
 
 # --- dependencies
