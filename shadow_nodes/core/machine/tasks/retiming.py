@@ -11,13 +11,13 @@ from shadow_nodes.core.machine.tasks.task_index import Task
 from shadowq.protocol.tasks import NO_OPTIONS, Phase
 
 AGE = "restore/age"
-"""Among the sources of its Accepts, a shard keeps the age of its backup under this name, with the restore's time."""
+"""Among the sources of its Accepts, a shard keeps its backup's age under this name, stamped with the first new key."""
 
 
 def begin(state: State, age_ms: int) -> None:
     state.index.retimed = 0
     if age_ms or AGE in state.accepted.last:
-        state.accepted.take(AGE, age_ms, state.now_ms)
+        state.accepted.take(AGE, age_ms, state.now_ms, state.table.next_key)
 
 
 def retime_some(state: State, budget: int) -> None:
@@ -27,7 +27,7 @@ def retime_some(state: State, budget: int) -> None:
         index.retimed = index.tasks.after(index.retimed)
         if index.retimed is not None:
             task = index.tasks[index.retimed]
-            retime(state, task, accepted.last[AGE] if task.sent_ms < accepted.used_ms.get(AGE, 0) else 0)
+            retime(state, task, accepted.last[AGE] if task.key < accepted.stamps.get(AGE, 0) else 0)
 
 
 def retime(state: State, task: Task, age_ms: int = 0) -> None:

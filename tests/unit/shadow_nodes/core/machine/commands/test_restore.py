@@ -100,7 +100,6 @@ def test_with_the_backups_age_a_delay_in_seconds_ends_when_it_would_have(others:
     shard = Saved(retention_ms=HOUR_MS // 2)
     shard.submit("much later", TaskOptions(delay_ms=99 * HOUR_MS), others + 1)
     shard.submit("at eleven", TaskOptions(delay_ms=11 * HOUR_MS))
-    shard.now += 1
     shard.do(Restore(OLD, "cut", age_ms=10 * HOUR_MS))
     shard.restart()
     shard.submit("new", TaskOptions(delay_ms=2 * HOUR_MS))
