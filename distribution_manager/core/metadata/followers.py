@@ -119,14 +119,19 @@ def _reachable(start: QueueMetadata, step: Callable[[QueueMetadata], Iterable[Qu
 
 
 def _former(queue: QueueMetadata, present: list[QueueMetadata]) -> list[QueueMetadata]:
-    """Return the copies that still bind the queue, though it follows their sources no longer. Equal ones count once."""
+    """Return the copies that still bind the queue, though it follows their sources no longer.
+
+    Equal ones count once. Only a policy depends on the name, so other sources can come and go without adding copies.
+    """
     ids = {queue_id for one in (queue, *present) for queue_id in (one.queue_id, *one.former_ids)}
-    found: list[QueueMetadata] = []
+    found: dict[object, QueueMetadata] = {}
     for copy in (*queue.sources, *(copy for one in present for copy in one.sources)):
-        if copy.attributes and copy.queue_id not in ids and not any(_is_same(copy, one) for one in found):
+        name = copy.name if "Policy" in copy.attributes else ""
+        meaning = name, frozenset(copy.attributes.items()), frozenset(copy.tags.items()), copy.shadow_factor
+        if copy.attributes and copy.queue_id not in ids and meaning not in found:
             ids.add(copy.queue_id)
-            found.append(copy)
-    return found
+            found[meaning] = copy
+    return list(found.values())
 
 
 def _unless_same(copy: QueueMetadata, copies: Mapping[str, QueueMetadata]) -> QueueMetadata:

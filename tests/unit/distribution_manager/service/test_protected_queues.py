@@ -20,6 +20,7 @@ from shadowq.protocol.commands import Content
 from shadowq.protocol.dead_letter_queues import dead_letter_queue_name
 from shadowq.protocol.message_rules import pack_attributes
 from shadowq.protocol.versions import NEWEST, OLDEST_PEER
+from shadowq.v1 import DECLARATIONS
 from tests.unit.distribution_manager.memory_manager import ACCOUNT_ID, ARN_REGION, start_memory_manager
 
 ADMIN = Principal("", "", "", ACCOUNT_ID, (), is_administrator=True)
@@ -139,6 +140,16 @@ async def test_protection_outlasts_the_source_and_its_namesake(cluster, end):
         await cluster.change("q-dead", ANYWHERE)
     await cluster.change("q-dead", {"ProtectLike": ""} | ANYWHERE)
     assert (cluster.denied("q-dead"), cluster.get("q-dead")) == (set(), None)
+
+
+async def test_sources_that_come_and_go_do_not_let_a_shared_queue_s_record_grow(cluster):
+    await cluster.create("dead")
+    for name in "abcde":
+        await cluster.create(name, {"HistorySeconds": "60"} | redrive("dead"))
+        await cluster.store(name, {DECLARATIONS: "{}"})
+        await cluster.delete(name)
+    await sweep_keepers(cluster.queues)
+    assert (len(cluster.find("dead").sources), cluster.get("dead", "HistorySeconds")) == (2, "60")
 
 
 async def test_beside_the_last_release_no_source_takes_its_deny_away(cluster):
