@@ -36,6 +36,7 @@ from distribution_manager.core.request import Request
 from distribution_manager.core.routing.router import Router
 from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard.outbox_lanes import Lane, OutboxLanes
+from shadowq.protocol import versions
 from shadowq.protocol.commands import Accept, Cause, OutboxMessage, Result, Settle, ShardKey, Summary, Tick
 from shadowq.protocol.limits import REDRIVEN_PER_DELIVERY_MAX
 from shadowq.protocol.task_options import STATUS_RETENTION
@@ -72,7 +73,10 @@ class _Delivery:
         except UnreadableValueError:  # The queue exists, so the messages wait.
             return
         first = self._run[0]
-        if target is not None and (target.creator or target.closed_to or leaves_regions(self._source, target)):
+        has_overdue = any(map(_is_overdue, self._run))
+        if target is not None and (
+            target.creator or target.closed_to or has_overdue or leaves_regions(self._source, target)
+        ):
             is_closed = partial(self._is_closed, target)
             self._run = list(takewhile(lambda one: is_closed(one) == is_closed(first), self._run))
             if is_closed(first):
@@ -99,7 +103,9 @@ class _Delivery:
         return "" if name in (self._name, self._source.name) else name
 
     def _is_closed(self, target: QueueMetadata, message: OutboxMessage) -> bool:
-        """A redrive has a consent of its own."""
+        """A redrive has a consent of its own. A dead letter that its target would drop unrun goes back."""
+        if _is_overdue(message) and target.name != self._source.name and self._env.version >= versions.WHOLE_MOVES:
+            return not dead_letter_queue(target) or target.attributes.get("OnDeadline") == "drop"
         if message.owner:
             return target.creator not in ("", message.owner) or leaves_regions(self._source, target)
         return self._source.name in target.closed_to and (message.copy or not message.redriven)
@@ -220,12 +226,20 @@ def _target_instead(run: list[OutboxMessage], source: QueueMetadata) -> str:
     return source.name if not dead or not (source.fifo or any(one.content.task for one in run)) else ""
 
 
+def _is_overdue(message: OutboxMessage) -> bool:
+    """Return whether a dead letter's deadline had passed when its redrive began. Every attempt gets the same answer."""
+    options, is_redriven = message.content.task, message.redriven and not message.copy and bool(message.source)
+    return is_redriven and options is not None and 0 < options.expires_unix_ms <= options.unmet_unix_ms
+
+
 def _returning(message: OutboxMessage) -> OutboxMessage:
     """The message as the queue takes it that it comes from.
 
     It has no source then, because a redrive could not find that. But a failed task stays a dead letter, which asks
     nothing of its queue: with its deadline and dependencies it would fail again at once, and again.
     """
+    if _is_overdue(message):
+        return msgspec.structs.replace(message, redriven=False)
     if message.content.task is not None and not message.redriven:
         return message
     return msgspec.structs.replace(message, redriven=message.copy, source="")

@@ -229,6 +229,21 @@ def test_a_redriven_task_runs_at_once_and_replies_again(dev: ShadowQ, sqs: Any) 
     assert json.loads(replies.wait_for(1)[0]["Body"]).items() >= {("name", "job"), ("result", "at last")}
 
 
+def test_a_redrive_does_not_let_its_destination_drop_an_overdue_task(sqs: Any) -> None:
+    dead, other = Queue(sqs), Queue(sqs)
+    queue = Queue(sqs, RedrivePolicy=dead.takes_dead_letters())
+    queue.send("overdue", expires_at=time.time() - 5)
+    queue.send("failed")
+    queue.keep(queue.wait_for(1)[0], 0)
+    assert queue.receive() == []
+    for one in dead.wait_for(2):
+        dead.keep(one, 0)
+    sqs.start_message_move_task(SourceArn=dead.get("QueueArn"), DestinationArn=other.get("QueueArn"))
+    assert bodies(other.wait_for(1)) == ["failed"]
+    (kept,) = dead.wait_for(1)
+    assert (kept["Body"], kept["Attributes"]["DeadLetterQueueSourceArn"]) == ("overdue", queue.get("QueueArn"))
+
+
 def test_a_deleted_subscriber_holds_up_no_other(sqs: Any) -> None:
     gone, stays = Queue(sqs), Queue(sqs)
     topic = Queue(sqs)

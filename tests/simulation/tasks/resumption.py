@@ -17,7 +17,8 @@ def check_arrival(ledger: Ledger, former: Message, arrival: OutboxMessage, move:
     options = arrival.content.task or TaskOptions()
     is_old, key = move.is_old or former.is_old, former.options.unique_key
     may_lose_key = is_old and not (key.startswith(EXCLUSIVE_KEY_PREFIX) and keeps_statuses)
-    if options.unique_key not in {key, "" if may_lose_key else key}:
+    was_only_held = former.is_old and not keeps_statuses
+    if options.unique_key not in {key, "" if may_lose_key else key} and not was_only_held:
         ledger.report("redrives", f"{former} has brought the key {options.unique_key!r}")
     if keeps_statuses or not is_old:
         _check_times(ledger, former, options, is_old=is_old)
