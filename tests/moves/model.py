@@ -189,13 +189,15 @@ class Model:
     def _knows_success(self, stay, parent, until_s=math.inf):
         """Whether the parent has succeeded in a queue of this message, before the message left that queue.
 
-        An undo takes that success back for the messages that are in its queue, or return there.
+        An undo takes that success back for the messages that are in its queue, or return there. A purge clears the
+        statuses, and with them what the queue knew of the tasks that had left.
         """
         here = [one for one in self.stays if one.queue is stay.queue and not one.source]
         runs = [one for one in here if one.send is parent and one.end == "done"]
         if any(one.ended_s <= until_s <= one.undone_s for one in runs):
             return True
-        if runs and until_s == math.inf and sum(one.copy is stay.copy for one in here) > 1:
+        has_left = any(one.copy is stay.copy and stay.queue.purged_s < one.ended_s < math.inf for one in here)
+        if runs and has_left and until_s == math.inf:
             return False
         former = stay.previous
         return former is not None and self._knows_success(former, parent, min(former.ended_s, stay.arrived_s))

@@ -12,7 +12,7 @@ UNDO, REDRIVE = ("undo", ORDERS), ("redrive", {"queue": "orders-dead"})
 FOUND = {
     "a redriven task waits for an undone dependency": (
         Setup(dead_letters=("own", "")),
-        [CHARGE, SHIP, SWALLOW, FAIL, UNDO, ("restart", {}), REDRIVE],
+        [CHARGE, SHIP, SWALLOW, FAIL, UNDO, ("erase", ORDERS), ("restart", {}), REDRIVE],
     ),
     "a task that is moved back waits for an undone dependency": (
         Setup(),

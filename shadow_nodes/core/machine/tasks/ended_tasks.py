@@ -94,10 +94,11 @@ def erase_some(state: State, budget: int) -> None:
 def _erase_one(state: State, since_ms: int, status: Status) -> bool:
     """Take one step, and return whether it was the last for now."""
     index, message_id = state.index, status.message_id
-    if (reader := first_reader(state, message_id)) is None:
+    awaits_undone = any(_may_run(state, one) for one in status.waits_for)  # Its return will have to know that.
+    if (reader := first_reader(state, message_id)) is None and not awaits_undone:
         key = index.keys.get(message_id)  # It may have come back, with its name.
         _forget(state, since_ms, status, with_name=key is None or index.tasks[key].name != status.name)
-    elif _may_run(state, reader):
+    elif reader is None or _may_run(state, reader):
         index.ended_timers.pop((since_ms, message_id))
         index.erased.put(message_id, True)
         _put(state, state.now_ms + ERASED_RECHECK_MS - state.settings.rules.status_ms, without_texts(status))
