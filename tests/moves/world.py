@@ -9,6 +9,8 @@ from tests.moves.service import ACCOUNT, REGION
 
 SETTLE_S = 0.005
 """A step has ended when no queue has changed for this long."""
+TIMERS_S = 3
+"""A task that arrives after its deadline fails within this time."""
 
 
 @dataclass(frozen=True)
@@ -112,7 +114,11 @@ class World(Model):
 
     def look(self, doing):
         """Compare the queues with the model. Return the messages that have arrived."""
-        return self.observe(self.settle(), doing)
+        arrived = self.observe(self.settle(), doing)
+        if any(not one.end and self.is_late(one) for one in arrived):
+            self.service.wait(TIMERS_S)
+            self.observe(self.settle(), doing)
+        return arrived
 
     def settle(self):
         """Wait until the queues are at rest, and return their listings."""
