@@ -116,9 +116,7 @@ class MoveChecks:
             return
         async for one in self.scan(Filter(), False):
             parent, runs = message_id(*one.message.message_id), one.phase is Phase.IN_FLIGHT
-            is_copy = (
-                self.move is Move.COPY
-            )  # A copy takes tasks in flight too, and takes nothing from those that stay.
+            is_copy = self.move is Move.COPY  # It takes tasks in flight too, and nothing from those that stay.
             runs, stays = runs and not is_copy, not await self._is_chosen(one)
             if (stays or not is_copy) and (child := dependents.get((parent, runs or stays))):
                 remedy = f"That dependency is in flight: pause {self.queue.name}, and let it end" if runs else _WHOLE

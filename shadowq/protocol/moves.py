@@ -83,7 +83,7 @@ TABLE: Final = {
     Property.DEPENDENCIES:     _row(GUARD, GUARD, GUARD, GUARD, GUARD,  KEPT,  KEPT,  KEPT,   STAYS, STAYS),
     Property.DUE_TIME:         _row(KEPT,  KEPT,  KEPT,  KEPT,  KEPT,   KEPT,  NEW,   KEPT,   STAYS, STAYS),
     Property.DEADLINE:         _row(GUARD, GUARD, GUARD, GUARD, GUARD,  KEPT,  KEPT,  KEPT,   KEPT,  KEPT),
-    Property.UNIQUE_KEY:       _row(GUARD, KEPT,  KEPT,  KEPT,  KEPT,   KEPT,  KEPT,  KEPT,   ENDS,  ENDS),
+    Property.UNIQUE_KEY:       _row(GUARD, KEPT,  KEPT,  KEPT,  KEPT,   KEPT,  KEPT,  KEPT,   GUARD, GUARD),
     Property.NAME:             _row(KEPT,  KEPT,  KEPT,  KEPT,  KEPT,   KEPT,  KEPT,  KEPT,   KEPT,  KEPT),
     Property.COMPLETION_EVENT: _row(KEPT,  ENDS,  ENDS,  KEPT,  KEPT,   KEPT,  KEPT,  KEPT,   STAYS, STAYS),
     Property.OUTCOME:          _row(NEW,   NEW,   NEW,   NEW,   NEW,    KEPT,  NEW,   KEPT,   NEW,   NEW),
@@ -152,9 +152,9 @@ def carry(move: Move, options: TaskOptions, without: Consent = NO_CONSENT) -> Ta
     return replace(options, **_left_behind(move, without))
 
 
-def carries(move: Move, attribute: str) -> bool:
+def carries(move: Move, attribute: str, without: Consent = NO_CONSENT) -> bool:
     """Return whether a message attribute goes along, for movers that send the message anew."""
-    return FIELD_OF_ATTRIBUTE.get(attribute.lower()) not in _left_behind(move, NO_CONSENT)
+    return FIELD_OF_ATTRIBUTE.get(attribute.lower()) not in _left_behind(move, without)
 
 
 def is_too_late(move: Move, content: Content, unix_ms: int, without: Consent = NO_CONSENT) -> bool:

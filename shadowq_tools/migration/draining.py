@@ -12,7 +12,7 @@ from threading import Event
 from typing import Final
 
 from shadowq.protocol.limits import MIB
-from shadowq.protocol.moves import Move
+from shadowq.protocol.moves import NO_CONSENT, Consent, Move
 from shadowq_tools.bridge.process import run_threads
 from shadowq_tools.bridge.sqs.ends import End, EndError
 from shadowq_tools.bridge.sqs.memory_budget import Budget
@@ -53,13 +53,17 @@ class Drain:
 
 
 def drain(
-    queues: list[tuple[End, End | None]], visibility_s: int, quiet_s: float, show: Callable[[list[Drain]], None]
+    queues: list[tuple[End, End | None]],
+    visibility_s: int,
+    quiet_s: float,
+    show: Callable[[list[Drain]], None],
+    without: Consent = NO_CONSENT,
 ) -> list[Drain]:
     """Drain the queues until all are finished at once, or a signal comes.
 
     ``queues`` pairs each queue with the one to which its messages are moved, if there is one.
     """
-    stop, rules = Event(), Rules(visibility_s, budget=Budget(HELD_BYTES_MAX), move=Move.MIGRATE)
+    stop, rules = Event(), Rules(visibility_s, budget=Budget(HELD_BYTES_MAX), move=Move.MIGRATE, without=without)
     rules = rules._replace(pollers=min(rules.pollers, max(2, POLLERS // max(1, len(queues)))))
     drains = [
         Drain(old, Route(old, [new], ("out", str(new), old.name), rules, stop) if new else None) for old, new in queues

@@ -30,6 +30,7 @@ from shadowq_tools.migration import policies
 RESTRICTIONS: Final = (ALLOWED_REGIONS, HISTORY)
 """These attributes of ShadowQ say where messages may be stored, and for how long after their deletion."""
 ATTRIBUTES_OF: Final = {
+    table.Property.UNIQUE_KEY: (),
     table.Property.REGIONS: (ALLOWED_REGIONS,),
     table.Property.PROTECTION: ("Policy", HISTORY, "SqsManagedSseEnabled", "KmsMasterKeyId"),
 }

@@ -104,7 +104,9 @@ def test_linked_tasks_stay_unharmed_and_the_others_move(shadowq: Server, tmp_pat
         new = server.create("jobs", DelaySeconds="900")
         new.send("holder", MessageAttributes=asks(unique_key="key"))
         assert main(command(shadowq, server, "jobs --copy")) == 0
-        with migrating(shadowq, server, "jobs --move --quiet-period 1 --visibility-timeout 11") as process:
+        with migrating(
+            shadowq, server, "jobs --move --quiet-period 1 --visibility-timeout 11 --without unique-key"
+        ) as process:
             assert "3 stay in jobs" in process.stdout.read()
             assert process.wait() == 1
         assert new.bodies(1) == ["free"]

@@ -7,7 +7,6 @@ from urllib.parse import urlsplit
 
 from shadowq.client.admin import AdminClient
 from shadowq.protocol.errors import ConfigError
-from shadowq.protocol.moves import NO_CONSENT, Consent
 from shadowq_tools.bridge.regions import check_regions
 from shadowq_tools.bridge.sqs.cluster_queue import ClusterQueue
 from shadowq_tools.bridge.sqs.endpoint import Endpoint, region_of
@@ -19,11 +18,9 @@ Named = list[tuple[str, list[str]]]
 """(a queue of the cluster, URLs of SQS queues) of each route."""
 
 
-def checked_routes(
-    inbound: Named, outbound: Named, admin: AdminClient, rules: Rules, stop: Event, *, without: Consent = NO_CONSENT
-) -> list[Route]:
+def checked_routes(inbound: Named, outbound: Named, admin: AdminClient, rules: Rules, stop: Event) -> list[Route]:
     """Raises ConfigError or EndError."""
-    endpoint = cache(Endpoint)
+    endpoint, without = cache(Endpoint), rules.without
     local = {queue: ClusterQueue(queue, admin) for queue, _ in inbound + outbound}
     remote = {
         url: RemoteQueue(url, endpoint(urlsplit(url)._replace(path="").geturl()))

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from shadowq.client.backoff import Backoff, pauses
 from shadowq.protocol.errors import ConfigError
-from shadowq.protocol.moves import Move
+from shadowq.protocol.moves import NO_CONSENT, Consent, Move
 from shadowq.protocol.tasks import FAILURE_ATTRIBUTE
 from shadowq.protocol.transfers import Message, Outcome
 from shadowq_tools.bridge import metrics
@@ -55,6 +55,7 @@ class Rules(NamedTuple):
     budget: Budget = Budget()
     parking: Budget = Budget(PARKED_BYTES_MAX)
     move: Move = Move.BRIDGE
+    without: Consent = NO_CONSENT
 
 
 def _added_attribute(message: Message) -> str | None:
@@ -238,7 +239,7 @@ class Route:
     def _leaving(self, lease: BatchLease) -> Iterator[Message]:
         blocked = set[str]()
         for message in lease.messages:
-            if reason := task_rules.reason_to_stay(message):
+            if reason := task_rules.reason_to_stay(message, self._rules.move, self._rules.without):
                 self._refuse(message, reason, blocked)
             elif message.group_id not in blocked:
                 yield task_rules.for_target(self._rules.move, message, lease.received_unix_ms)

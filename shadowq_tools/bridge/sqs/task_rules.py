@@ -10,10 +10,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from shadowq.protocol import moves
-from shadowq.protocol.moves import Move
+from shadowq.protocol.moves import NO_CONSENT, Consent, Move, Property
 from shadowq.protocol.receipt_handles import decode_handle
 from shadowq.protocol.task_options import FIELD_OF_ATTRIBUTE, PROGRESS, InvalidOptionError, options_of
-from shadowq.protocol.tasks import NO_OPTIONS, Loan
+from shadowq.protocol.tasks import ANY_SHARD_KEY_PREFIX, NO_OPTIONS, Loan
 from shadowq.protocol.transfers import Message
 
 AFTER: Final = "shadowq.after"
@@ -21,11 +21,13 @@ DEADLINE: Final = "shadowq.expires-at"
 FIRST_PROGRESS: Final = "shadowq.first-progress"
 REPLY_TO: Final = "shadowq.reply-to"
 UNIQUE_KEY: Final = "shadowq.unique-key"
-LEFT_BEHIND: Final = {move: [name for name in FIELD_OF_ATTRIBUTE if not moves.carries(move, name)] for move in Move}
+_KEY: Final = frozenset({Property.UNIQUE_KEY})
+"""A target would silently drop a task whose key is taken there. So a key never goes along."""
+LEFT_BEHIND: Final = {move: [one for one in FIELD_OF_ATTRIBUTE if not moves.carries(move, one, _KEY)] for move in Move}
 
 
-def reason_to_stay(message: Message) -> str:
-    """Empty if its source can do without it."""
+def reason_to_stay(message: Message, move: Move = Move.BRIDGE, without: Consent = NO_CONSENT) -> str:
+    """Empty if its source can do without it. Celery's keys only guard the retries of their own send."""
     if message.loan is Loan.AWAITED:
         return "other tasks wait for it"
     if not _has_applied_options(message):
@@ -36,7 +38,9 @@ def reason_to_stay(message: Message) -> str:
         return f"its dependencies may have been moved, not run ({AFTER})"
     if _text(message, AFTER) and _text(message, "function"):
         return f"its function may need the results of its dependencies ({AFTER})"
-    return ""
+    key = _text(message, UNIQUE_KEY)
+    needs_key = key and not key.startswith(ANY_SHARD_KEY_PREFIX) and moves.holds(move, Property.UNIQUE_KEY, without)
+    return "it would lose its unique key (to move it anyway, add --without unique-key)" if needs_key else ""
 
 
 def for_target(move: Move, message: Message, unix_ms: float) -> Message:

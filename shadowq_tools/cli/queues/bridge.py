@@ -170,8 +170,8 @@ def _run_sqs(options: argparse.Namespace) -> int:
 
     log_to_stderr("INFO", LOG_LINES_PER_SECOND, as_text=not options.json)
     rules, stop = Rules(options.visibility_timeout, options.depth_max), Event()
-    admin, without = choose_cluster(options).admin(), frozenset(map(Property, options.without))
-    routes = checked_routes(options.from_sqs, options.to_sqs, admin, rules, stop, without=without)
+    admin, rules = choose_cluster(options).admin(), rules._replace(without=frozenset(map(Property, options.without)))
+    routes = checked_routes(options.from_sqs, options.to_sqs, admin, rules, stop)
     works = [work for route in routes for work in (*route.work(), route.measure)]
     process.run_routes(routes, works, options.metrics, stop)
     return _print_totals(options, routes)

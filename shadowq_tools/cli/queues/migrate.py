@@ -6,6 +6,7 @@ import argparse
 from typing import TYPE_CHECKING, Any, Final
 
 from shadowq.protocol.errors import ConfigError
+from shadowq.protocol.moves import Property
 from shadowq.telemetry.logs import log_to_stderr
 from shadowq.text.tables import table
 from shadowq.text.terminal import fail, notify
@@ -55,7 +56,13 @@ def add_commands(commands: Any) -> None:
         ("move", "after consumers have switched: move messages until the old queues are empty"),
     ):
         either(f"--{step}", dest="step", action="store_const", const=step, help=text)
-    add("--without", action="append", default=[], metavar="ATTRIBUTE", help="skip this attribute; may be repeated")
+    add(
+        "--without",
+        action="append",
+        default=[],
+        metavar="ATTRIBUTE",
+        help="skip this attribute or property; repeatable",
+    )
     text = f"a queue counts as empty after this many seconds without a message (default: {QUIET_S_DEFAULT})"
     add("--quiet-period", type=positive_number, default=QUIET_S_DEFAULT, metavar="S", help=text)
     add_visibility_option(command)
@@ -127,7 +134,11 @@ def _drain(options: argparse.Namespace, moves: list[Move]) -> int:
             queues.append((move.old.queue, move.new.queue if moving else None))
     log_to_stderr("INFO", LOG_LINES_PER_SECOND, as_text=True)
     with ProgressBar() as bar:
-        drains = drain(queues, options.visibility_timeout, options.quiet_period, _Progress(bar, moving=moving).show)
+        show, without = (
+            _Progress(bar, moving=moving).show,
+            frozenset(one for one in Property if one.value in options.without),
+        )
+        drains = drain(queues, options.visibility_timeout, options.quiet_period, show, without)
     if busy := [one.queue.name for one in drains if not one.is_finished]:
         return fail(f"{len(busy)} old queues, such as {busy[0]}, may not be empty: {options.goes_on}")
     staying += (

@@ -36,7 +36,11 @@ def test_the_table_and_the_consent_decide_what_goes_along():
     without = moves.consent_in("deadline,dependencies", Move.MOVE)
     assert moves.carry(Move.MOVE, ASKED, without) == replace(ASKED, expires_unix_ms=0, after=(), unmet_unix_ms=0)
     names = ["ShadowQ.Unique-Key", "shadowq.priority", "tenant"]
-    assert [moves.carries(Move.BRIDGE, name) for name in names] == [False, True, True]
+    assert [moves.carries(Move.BRIDGE, name, moves.consent_in("unique-key", Move.BRIDGE)) for name in names] == [
+        False,
+        True,
+        True,
+    ]
 
 
 def test_a_refusal_names_the_option_that_consents():

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from shadowq.protocol.commands import shard_key
-from shadowq.protocol.moves import Move
+from shadowq.protocol.moves import Move, consent_in
 from shadowq.protocol.receipt_handles import encode_handle
 from shadowq.protocol.tasks import Loan
 from shadowq.protocol.transfers import STORED, Attribute, Message, Outcome
@@ -159,6 +159,15 @@ def test_an_option_applies_once(option: str, text: str, applies_again: bool, may
     of_sqs = task(options, Loan.NONE, "of SQS")
     assert task_rules.for_target(Move.BRIDGE, of_sqs, NOW_UNIX_MS) == of_sqs
     assert bool(task_rules.reason_for_drop(of_sqs, NOW_UNIX_MS)) == may_drop
+
+
+@pytest.mark.parametrize("move", [Move.BRIDGE, Move.MIGRATE])
+def test_a_task_with_a_unique_key_leaves_only_with_consent(move: Move) -> None:
+    unique = task({"shadowq.unique-key": "k"})
+    assert "--without unique-key" in task_rules.reason_to_stay(unique, move)
+    assert not task_rules.reason_to_stay(unique, move, consent_in("unique-key", move))
+    assert not task_rules.reason_to_stay(task({"shadowq.unique-key": "shadowq.any-shard:1"}), move)
+    assert not task_rules.reason_to_stay(task({"shadowq.unique-key": "k"}, Loan.NONE, "of SQS"), move)
 
 
 def test_progress_replaces_the_first_progress() -> None:
