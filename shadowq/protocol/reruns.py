@@ -83,11 +83,14 @@ class Followers:
     def __init__(self) -> None:
         self._rerun: set[int] = set()
 
-    def is_sent_again(self, content: Content) -> bool:
-        """Call it for each chosen message in the order of their sends, also for those that have come back before."""
+    def is_sent_again(self, content: Content, *, is_late: bool = False) -> bool:
+        """Call it for each chosen message in the order of their sends, also for those that have come back before.
+
+        ``is_late``: it is left out for its deadline, so it sends nothing unless Celery sends it anew.
+        """
         if (envelope := envelope_of(content)) is None:
             return False
         follows = hash(envelope.properties.shadowq_follows) in self._rerun
-        if len(self._rerun) < TASKS_REMEMBERED_MAX:
+        if (follows or not is_late) and len(self._rerun) < TASKS_REMEMBERED_MAX:
             self._rerun.update(hash(one) for one in (envelope.headers.id, envelope.headers.group) if one)
         return follows

@@ -1,5 +1,8 @@
 """A task that is moved or redriven is neither lost nor blocked for ever. The whole service runs on virtual time."""
 
+import json
+from itertools import pairwise
+
 import pytest
 
 from tests.moves.service import Service
@@ -32,3 +35,19 @@ def test_a_task_that_waits_for_its_key_outlasts_the_retention_period(you):
     assert you.work(target) == []
     you.service.wait(HOUR_S)
     assert you.work(target) == [["new"], ["old"]]
+
+
+@pytest.mark.parametrize("verb", ["undo", "replay"])
+@pytest.mark.parametrize(("overdue", "back"), [("a", "b"), ("b", "a")])
+def test_a_chain_with_an_overdue_step_comes_back_at_its_first_other_step(you, verb, overdue, back):
+    source, target = you.queue(), you.queue()
+    for before, name in pairwise(["", *"abc"]):
+        body = {"body": name, "headers": {"task": "t", "id": name}, "properties": {"shadowq_follows": before}}
+        source.send(json.dumps(body), **{"expires_at": int(you.service.now()) + 60} if name == overdue else {})
+    you.work(source)
+    you.service.wait(HOUR_S)
+    if verb == "undo":
+        you.service.admin("POST", "undo", queue=source.name, since_ms=1)
+    else:
+        you.run(verb, source, target)
+    assert [json.loads(body)["body"] for some in you.work(source) + you.work(target) for body in some] == [back]

@@ -116,6 +116,7 @@ class Choice:
             elif course == MessageState.WAITS and not self.takes_waiting:
                 counts.waiting += 1
             elif moves.is_too_late(Move.REPLAY, content, now_ms, self.without):
+                self._followers.is_sent_again(content, is_late=True)
                 counts.expired += 1
             elif references and not await self._can_run(references, has_run=is_done):
                 counts.blocked += 1

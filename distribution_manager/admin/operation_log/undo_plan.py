@@ -235,7 +235,9 @@ class Survey:
         last_move = self.relations.last_moves.get(send)
         is_chosen = course >= MessageState.DELETED and wanted.takes(arrival.content)
         counts.operator_deletes += courses.operator_deletes[key] and wanted.takes(arrival.content)
-        is_sent_again = is_chosen and self._followers.is_sent_again(arrival.content)
+        is_late = is_chosen and not (arrival.is_dead_letter or self.returned.of(shard)[key])
+        is_late = is_late and moves.is_too_late(Move.UNDO, arrival.content, self.now_ms, self.without)
+        is_sent_again = is_chosen and self._followers.is_sent_again(arrival.content, is_late=is_late)
         if course == MessageState.WAITS:
             self._waiting_sends.update([send] if last_move else ())
             if shard in self.flying and self.relations.delivered[shard][key]:
@@ -253,7 +255,7 @@ class Survey:
             return _STANDINGS.get(course, _Standing.FAILED)
         if is_sent_again:
             counts.followers += 1
-        elif not arrival.is_dead_letter and moves.is_too_late(Move.UNDO, arrival.content, self.now_ms, self.without):
+        elif is_late:
             counts.expired += 1
         else:
             return _Standing.RETURNS
