@@ -457,7 +457,7 @@ class Undo(Accept, frozen=True, tag=28):
     come since, this one is refused as OUTDATED. Otherwise the result is ``Reached``, with the seq of its entry.
     The other fields count since version 7. ``places``: by number, the first key of a FIFO message that was back before.
     ``awaited``: each of these groups delivers nothing behind this place, until a later Undo gives it 0, or none has
-    come for UNDO_HOLD_MS. ``waits``: (id of a waiting task, id of a dependency that will come back).
+    come for UNDO_HOLD_MS. ``waits``: (id or key of a waiting task, id of a dependency that will come back).
     """
 
     seen_seq: int = 0

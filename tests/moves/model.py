@@ -156,7 +156,7 @@ class Model:
         return not stay.end and stay.held_until_s > self.now()
 
     def is_late(self, stay):
-        return stay.source is None and stay.send.deadline_s < self.now()
+        return stay.owes("deadline") and stay.send.deadline_s < self.now()
 
     def is_early(self, stay):
         return stay.source is None and not stay.is_released and stay.send.due_s > self.now()
@@ -264,7 +264,7 @@ class Model:
         require(not stay.queue.paused, "pause", way, f"{stay} is delivered")
         self.reached[f"delivery after: {way}"] += 1
         require(not (self.is_early(stay) and stay.owes("due time")), "due time", way, f"{stay} runs early")
-        require(not (self.is_late(stay) and stay.owes("deadline")), "deadline", way, f"{stay} runs too late")
+        require(not self.is_late(stay), "deadline", way, f"{stay} runs too late")
         here = {one.send: one for one in self.tasks(stay.queue)}
         for parent in stay.unmet if stay.owes("dependencies") else ():
             cause = here[parent].way if parent in here and here[parent].arrived_s > stay.arrived_s else way

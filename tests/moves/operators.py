@@ -184,6 +184,9 @@ def replay(world, number, queue, into, *, since=0, until=0, waiting=False, parti
     for stays in by_copy.values():
         arrivals = [one for one in stays if one.way != "undo" and (one.way != "redrive" or one is stays[0])]
         in_range, last = [one for one in arrivals if since_s < one.arrived_s <= until_s], stays[-1]
+        if not in_range and (redrives := [one for one in stays if one.way == "redrive" and one not in arrivals]):
+            in_range = [one for one in redrives if since_s < one.arrived_s <= until_s]
+            arrivals += in_range
         if len(arrivals) > 1:  # It has left and come back, which may count as another send.
             is_wanted = any(one.end not in CANCELLED for one in stays) and last.end not in CANCELLED
         else:

@@ -22,6 +22,10 @@ FOUND = {
         Setup(),
         [CHARGE, SHIP, SWALLOW, UNDO, ("move", OUT), ("move", BACK | {"hang_up": True})],
     ),
+    "two copies of a task wait for an undone dependency": (
+        Setup(),
+        [CHARGE, SHIP, ("copy", OUT | {"body": "m2"}), ("move", BACK), SWALLOW, UNDO],
+    ),
     "two copies of a FIFO workflow arrive whole": (
         Setup(fifo=True),
         [CHARGE, SHIP, ("copy", OUT), ("copy", OUT), ("copy", BACK)],

@@ -162,6 +162,8 @@ class _Step:
     parents: dict[str, str]
     may_lack_parents: bool = False
     """It has come back before its dependencies did, and has not run since."""
+    twins: tuple[InShard, ...] = ()
+    """Copies share an id. If the id has arrived more than once, these are its messages in the queue."""
 
 
 class Wait(NamedTuple):
@@ -277,6 +279,10 @@ class Survey:
         if step is not None:
             step.parents |= {self._names.get(hash((group, one)), (one,))[0]: one for one in options.after}
             if standing is not None:
+                if step.standing in _IN_QUEUE and step.where not in step.twins:
+                    step.twins += (step.where,)
+                if standing in _IN_QUEUE and step.place:
+                    step.twins += (where,)
                 step.standing, step.where, step.place = standing, where, _place(arrival)
                 has_run = self.courses[where[0]].of(arrival.key) == MessageState.DELETED
                 step.may_lack_parents = bool(options.unmet_unix_ms) and not has_run
@@ -363,6 +369,9 @@ class Survey:
     def _judge_dependents(self) -> None:
         dependents = defaultdict[_Standing, list[str]](list)
         for task_id, step in self._steps.items():
+            for shard, key in step.twins:
+                if waits := [one._replace(task_id=str(key)) for one in self._waits_of(task_id)]:
+                    self.waits[shard].setdefault(step.group, []).extend(waits)
             if step.standing is _Standing.RETURNS:
                 parents = self._unmet_parents(step)
                 self.counts.awaiting_redrive += any(

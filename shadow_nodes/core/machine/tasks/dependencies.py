@@ -110,7 +110,7 @@ def _wait_for(state: State, task: Task, key: int) -> None:
 def wait_again(state: State, task_id: str, parent_id: str) -> None:
     """An undo will bring a dependency back, so the task waits for that one's next end. A consumer keeps what it has."""
     index = state.index
-    task = index.tasks.get(index.keys.get(task_id) or 0)
+    task = index.tasks.get(int(task_id) if task_id.isdecimal() else index.keys.get(task_id) or 0)
     if task is None:
         _note_for_return(state, task_id, parent_id)
     if task is None or task.phase is Phase.IN_FLIGHT:
