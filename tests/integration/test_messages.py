@@ -242,7 +242,8 @@ def test_a_step_follows_its_parent_through_moves_and_copies(sqs: Any, messages: 
     ids = [shop.send("charge", name="charge"), shop.send("ship", after="charge")]
     copies.send("another charge", name="charge")
     sqs.delete_message(QueueUrl=copies.url, ReceiptHandle=copies.receive()[0]["ReceiptHandle"])
-    messages(f"copy {shop.name} --to {copies.name} --body ship")
+    assert "would separate" in messages(f"copy {shop.name} --to {copies.name} --body ship")
+    messages(f"copy {shop.name} --to {copies.name} --all")
     for source, target in (shop, parked), (parked, shop):
         messages(f"move {source.name} --all --to {target.name}")
         wait_for(lambda target=target: len(messages(f"list {target.name}")["messages"]) == 2, 30)
@@ -250,4 +251,4 @@ def test_a_step_follows_its_parent_through_moves_and_copies(sqs: Any, messages: 
         (received,) = shop.receive()
         assert received["MessageId"] == message_id
         sqs.delete_message(QueueUrl=shop.url, ReceiptHandle=received["ReceiptHandle"])
-    assert [one["state"] for one in messages(f"list {copies.name}")["messages"]] == ["blocked"]
+    assert [one["state"] for one in messages(f"list {copies.name}")["messages"]] == ["waiting", "blocked"]
