@@ -147,16 +147,22 @@ def undo(world, number, queue, *, since=0, until=0, again=False, partial=False, 
         expected[-1].waives = done.waived | ({"order"} if has_twin else set())  # Nothing tells which one is back.
     for stay in _check_count(world, "undo", done, expected):
         for child in (one for one in stays if stay.send in one.send.parents and not stay.end and not stay.source):
-            has_run = (child.end == "done" and not child.is_undone) or world.is_held(child)
+            has_run = _has_run(world, child)
             if world.is_held(child):
                 child.copy.waived |= done.waived & {"dependencies"}
             is_ahead = has_run and stay.owes("dependencies") and child.owes("dependencies")
             require(not is_ahead, "dependencies", "undo", f"{stay} is back, although {child.send.body} has run")
-        overtaken = [one for one in _later_runs(world, stay) if one.end == "done" or world.is_held(one)]
+        overtaken = [one for one in _later_runs(world, stay) if _has_run(world, one)]
         for later in overtaken if not stay.end and stay.owes("order") else ():
             require(
                 "order" in later.copy.waived, "order", "undo", f"{stay} is back, although {later.send.body} has run"
             )
+
+
+def _has_run(world, stay):
+    """A run does not count if it is undone, or if another copy of the send waits to repeat it."""
+    is_final = stay.end == "done" and not stay.is_undone and world.find(stay.queue, stay.send.body) is None
+    return is_final or world.is_held(stay)
 
 
 def _later_runs(world, stay):
@@ -302,8 +308,8 @@ def _note_moves(world, act, queue, target, chosen, *, done):
 
 
 def move_task(world, number, queue, into=None):
-    """SQS's own redrive. It has no option that consents."""
-    if queue in world.working or queue.paused:
+    """SQS's own redrive. It has no option that consents, and waits for the FIFO messages that are in flight."""
+    if queue in world.working or queue.paused or (queue.fifo and any(map(world.is_held, world.live(queue)))):
         return
     target, chosen = into or next(one for one in world.working if one.dead is queue), _takeable(world, queue, "", "")
     try:
