@@ -22,6 +22,10 @@ FOUND = {
         Setup(),
         [CHARGE, SHIP, SWALLOW, UNDO, ("move", OUT), ("move", BACK | {"hang_up": True})],
     ),
+    "a second undo brings a FIFO task back behind its dependency": (
+        Setup(fifo=True),
+        [CHARGE, SWALLOW, SHIP, UNDO, SWALLOW, SWALLOW, ("undo", ORDERS | {"again": True})],
+    ),
     "two copies of a task wait for an undone dependency": (
         Setup(),
         [CHARGE, SHIP, ("copy", OUT | {"body": "m2"}), ("move", BACK), SWALLOW, UNDO],

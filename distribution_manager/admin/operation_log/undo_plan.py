@@ -429,15 +429,22 @@ class Survey:
     def waits_in(self, messages: list[OutboxMessage]) -> list[Wait]:
         """Return what these have to wait for besides each other. A dependency may be later in the log."""
         numbers = {one.number for one in messages}
-        ids = [message_id(*one.message_id) for one in messages if one.content.task and one.content.task.after]
-        return [wait for one in ids for wait in self._waits_of(one) if wait.parent_key not in numbers]
+        tasks = [one for one in messages if not one.source] if self._steps else []
+        waits = ((one.number, wait) for one in tasks for wait in self._waits_of(message_id(*one.message_id)))
+        return [one for key, one in waits if one.parent_key not in numbers or self._follows(one.parent_id, key)]
+
+    def _follows(self, parent_id: str, key: int) -> bool:
+        """Whether a FIFO task arrives ahead of this dependency. It would fail if its options named that one."""
+        parent = self._steps.get(parent_id) if self.settings.fifo and self.is_whole else None
+        return parent is not None and parent.standing is _Standing.RETURNS and parent.where[1] > key
 
     def _content(self, shard: ShardKey, arrival: Arrival, arrived_ms: int, now_ms: int) -> Content:
         """Consent costs a task only what cannot hold for it."""
         options, step = _options(arrival), self._steps.get(message_id(*arrival.identity)) if self._steps else None
         awaits_absent = self.settings.rules.status_ms > 0 or (self.is_whole and options.unmet_unix_ms > 0)
         # A queue without statuses knows the tasks of one batch only by their names.
-        after = tuple(one if awaits_absent else step.parents[one] for one in self._unmet_parents(step)) if step else ()
+        unmet = [one for one in self._unmet_parents(step) if not self._follows(one, arrival.key)] if step else []
+        after = tuple(one if awaits_absent else step.parents[one] for one in unmet) if step else ()
         lost = {
             Property.DEADLINE: moves.is_too_late(Move.UNDO, arrival.content, now_ms),
             Property.UNIQUE_KEY: hash((arrival.content.group_id, options.unique_key)) in self._lost_keys,
