@@ -262,7 +262,7 @@ _WORKFLOW_FAULTS = (
         "options or NO_OPTIONS",
         "replace(options or NO_OPTIONS, unique_key='')",
     ),
-    ("unique: a task does not wait for its key", ENQUEUE, "blocks=not state.settings.fifo", "blocks=False"),
+    ("unique: a task does not wait for its key", ENQUEUE, "is_fifo=state.settings.fifo", "is_fifo=True"),
     (
         "notices: all of a task have one id",
         COPIES,
