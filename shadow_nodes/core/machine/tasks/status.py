@@ -17,8 +17,8 @@ def look_up(state: State, reference: str, group_id: str) -> Task | Status | None
     index = state.index
     message_id = index.names.get((group_id, reference)) or reference
     key = index.keys.get(message_id)
-    if key is not None:
-        return index.tasks[key]
+    if key is not None and (task := index.tasks.get(key)) is not None:  # One that is just arriving has only its key.
+        return task
     ended = index.ended.get(message_id)
     if ended is not None and awaits_erasure(state, *ended):
         return None if first_reader(state, message_id) is None else without_texts(ended[1])

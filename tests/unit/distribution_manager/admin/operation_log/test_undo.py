@@ -414,6 +414,15 @@ async def test_a_step_is_not_put_before_its_dependency_in_a_fifo_group(create):
 # --- times and keys
 
 
+async def test_a_task_that_is_said_to_wait_for_its_own_id_stops_no_replica(create):
+    queue = await create(STATUSES)
+    own, home = queue.put("a", name="a"), queue.metadata.home
+    queue.do(Repair(Act.MOVE, [(queue.key_of("a"), 0)], "other"))
+    queue.do(Undo(home, [], waits=[(message_id(*own), message_id(*own))]))
+    back = OutboxMessage(1, own, Content("a", task=TaskOptions(name="a")), queue.now, "")
+    assert queue.do(Undo(home, [back], seen_seq=len(queue.history))).taken == 1
+
+
 async def test_a_task_past_its_deadline_is_left_out_unless_that_is_given_up(create):
     queue = await create({})
     queue.put("late", expires_unix_ms=queue.now + 1_000)
