@@ -163,7 +163,9 @@ RESULT_LEFT_OUT = "its result is left out"
 FAIL_PREFIX = "fail:"
 """Before a receipt handle, it asks SQS's DeleteMessage for a dead letter."""
 REDRIVEN = "shadowq.redriven"
-"""A message attribute for receives that name it. Celery's transport lifts the expiry of a task that has it."""
+"""A message attribute for receives that name it. If it is "true", Celery's transport lifts a missed ``expires``."""
+LIFTED_UNIX_MS = 253_402_300_799_000
+"""This deadline, in the year 9999, tells that a redrive has had consent to run a task of Celery late."""
 FAILURE_ATTRIBUTE = "shadowq.failure"
 """Of a task's dead letter: JSON with its status's ``reason`` and ``failures``."""
 

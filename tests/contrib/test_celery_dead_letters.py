@@ -74,8 +74,9 @@ def test_only_failures_are_dead_letters(  # noqa: PLR0917
     workers.release("mended")
     app.backend.mark_as_done(failing[0].id, "by a worker that was cut off")
     redrive(url, "celery")
-    wait_for(lambda: set(states(app, failing)) == {"SUCCESS"}, WAIT_S)
-    assert workers.who_ran("raise") == ["a"]
+    wait_for(lambda: states(app, failing).count("SUCCESS") == len(failing) - 1, WAIT_S)
+    wait_for(lambda: "it has expired" in errors(dev, url, 1), WAIT_S)
+    assert (workers.who_ran("raise"), workers.who_ran("expired")) == (["a"], [])
 
 
 @pytest.mark.parametrize(

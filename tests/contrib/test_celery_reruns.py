@@ -2,19 +2,23 @@
 
 import json
 from datetime import UTC, datetime
+from types import SimpleNamespace
 
 import pytest
 from celery import chain, chord
 from celery.app.task import Context
 
+from distribution_manager.frontends.sqs.task_forms import redriven_text
+from shadow_nodes.core.machine.tasks.resuming import by_table
 from shadowq.contrib.celery.reruns import RUN
 from shadowq.contrib.celery.store import QUEUE, _name
 from shadowq.contrib.kombu.messages import envelope_of
 from shadowq.contrib.queues import Delivery
 from shadowq.protocol.commands import Content
-from shadowq.protocol.message_rules import unpack_attributes
+from shadowq.protocol.message_rules import pack_attributes, unpack_attributes
+from shadowq.protocol.moves import Move, consent_in
 from shadowq.protocol.reruns import RERUN, Followers, marked
-from shadowq.protocol.tasks import REDRIVEN
+from shadowq.protocol.tasks import ANY_SHARD_KEY_PREFIX, REDRIVEN, TaskOptions
 from tests.contrib.conftest import WAIT_S, dead_letters, is_empty, queues_at, redrive
 from tests.contrib.test_celery import start
 from tests.contrib.test_celery_dead_letters import ALONE
@@ -130,11 +134,18 @@ def test_what_celery_sends_again_does_not_come_back_by_itself():
     assert marked(chosen[-1], 1) == chosen[-1]
 
 
-@pytest.mark.parametrize(("arrived_unix_s", "is_lifted"), [(999, False), (1_001, True)])
-def test_a_redrive_lifts_only_a_deadline_that_has_passed(arrived_unix_s, is_lifted):
+@pytest.mark.parametrize(
+    ("arrived_unix_s", "without", "is_lifted"),
+    [(999, "deadline", False), (1_001, "deadline", True), (1_001, "", False)],
+)
+def test_a_redrive_lifts_only_a_deadline_that_has_passed_and_only_with_consent(arrived_unix_s, without, is_lifted):
+    key, consent = f"{ANY_SHARD_KEY_PREFIX}1", consent_in(without, Move.REDRIVE)
+    options = by_table(Move.REDRIVE, consent, lambda same: same, None, 1)(TaskOptions(unique_key=key))
+    content = Content("", pack_attributes([("shadowq.unique-key", "String", key)]), task=options)
+    attributes = {REDRIVEN: redriven_text(SimpleNamespace(content=content))}
     headers = {"task": "t", "expires": datetime.fromtimestamp(1_000, UTC).isoformat()}
     body = json.dumps({"headers": headers, "properties": {"delivery_info": {}}})
-    delivery = Delivery("q", "id", "handle", body, {REDRIVEN: "true"}, 1, "", arrived_unix_s)
+    delivery = Delivery("q", "id", "handle", body, attributes, 1, "", arrived_unix_s)
     assert (envelope_of(delivery)["headers"]["expires"] is None) is is_lifted
 
 

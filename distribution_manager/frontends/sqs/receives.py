@@ -22,7 +22,7 @@ from distribution_manager.frontends.sqs.models import (
 )
 from distribution_manager.frontends.sqs.request_bundling import Bundling, Outcome
 from distribution_manager.frontends.sqs.request_parameters import TRACE_HEADER, check_range, check_visibility
-from distribution_manager.frontends.sqs.task_forms import is_redriven
+from distribution_manager.frontends.sqs.task_forms import redriven_text
 from distribution_manager.service.attribute_validation import ALL, READABLE, unknown_attribute
 from distribution_manager.service.message_validation import default_wait_ms
 from distribution_manager.service.results import Message
@@ -200,8 +200,8 @@ def _system_attributes(call: Call, queue: QueueMetadata, message: Message, names
 
 def _attributes_of(message: Message, filters: list[str]) -> list[Attribute]:
     attributes = unpack_attributes(message.content.attributes)
-    if REDRIVEN in filters and is_redriven(message):
-        attributes = sorted([*(one for one in attributes if one[0] != REDRIVEN), (REDRIVEN, "String", "true")])
+    if REDRIVEN in filters and (text := redriven_text(message)):
+        attributes = sorted([*(one for one in attributes if one[0] != REDRIVEN), (REDRIVEN, "String", text)])
     if message.progress:
         return sorted([*(one for one in attributes if one[0] != PROGRESS), (PROGRESS, "String", message.progress)])
     return attributes

@@ -19,7 +19,7 @@ from distribution_manager.frontends.sqs.call import Call
 from distribution_manager.frontends.sqs.errors import invalid_parameter
 from distribution_manager.service.results import Message, RefusalReason
 from shadowq.protocol.message_rules import unpack_attributes
-from shadowq.protocol.tasks import FAIL_PREFIX, Course, WorkReport
+from shadowq.protocol.tasks import FAIL_PREFIX, LIFTED_UNIX_MS, Course, WorkReport
 from shadowq.v1 import ERROR_BYTES_MAX, TRACEBACK_BYTES_MAX
 from shadowq.v1.texts import fitted
 
@@ -69,12 +69,17 @@ async def _fail(call: Call, queue: QueueMetadata, handles: list[str]) -> list[Re
     return await call.queues.report(queue, receipts, reports, call.principal)
 
 
-def is_redriven(message: Message) -> bool:
-    """Only a task that was sent with a unique key shows it. A redrive marks it, or before version 7 lifts its key."""
+def redriven_text(message: Message) -> str:
+    """Return the value of the attribute REDRIVEN, or "". Only a task that was sent with a unique key has one.
+
+    A redrive marks the task. Before version 7 it lifts the key instead, and with it the deadline.
+    """
     task, attributes = message.content.task, message.content.attributes
     if task is None or (task.unique_key and not task.unmet_unix_ms):
-        return False
-    return any(name == "shadowq.unique-key" for name, _, _ in unpack_attributes(attributes))
+        return ""
+    if not any(name == "shadowq.unique-key" for name, _, _ in unpack_attributes(attributes)):
+        return ""
+    return "with-deadline" if task.unique_key and task.expires_unix_ms != LIFTED_UNIX_MS else "true"
 
 
 async def statuses(call: Call, queue: QueueMetadata, names: list[str]) -> dict[str, str]:

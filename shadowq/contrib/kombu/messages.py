@@ -55,8 +55,8 @@ def envelope_of(delivery: Delivery) -> Envelope:
     envelope: Envelope = json.loads(delivery.body)
     envelope["properties"]["delivery_tag"] = _tag(delivery)
     envelope["properties"]["delivery_info"]["redelivered"] = delivery.receive_count > 1
-    is_redriven_task = REDRIVEN in delivery.attributes and "task" in envelope["headers"]
-    if is_redriven_task and _unix_s(envelope, "expires") <= delivery.arrived_unix_s:  # It could never run otherwise.
+    may_be_late = delivery.attributes.get(REDRIVEN) == "true" and "task" in envelope["headers"]
+    if may_be_late and _unix_s(envelope, "expires") <= delivery.arrived_unix_s:
         envelope["headers"]["expires"] = None
     return envelope
 

@@ -14,8 +14,16 @@ from msgspec.structs import replace
 from shadow_nodes.core.machine.backlog.message import Message
 from shadow_nodes.core.machine.tasks.task_index import Task, TaskIndex
 from shadowq.protocol import moves
-from shadowq.protocol.moves import Consent, Move
-from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX, NO_OPTIONS, Phase, TaskOptions, releases_dependents
+from shadowq.protocol.moves import Consent, Move, Property
+from shadowq.protocol.tasks import (
+    ANY_SHARD_KEY_PREFIX,
+    EXCLUSIVE_KEY_PREFIX,
+    LIFTED_UNIX_MS,
+    NO_OPTIONS,
+    Phase,
+    TaskOptions,
+    releases_dependents,
+)
 
 Change = Callable[[TaskOptions], TaskOptions]
 """It reads no state, because options that are on disk are changed only when they are read."""
@@ -33,7 +41,11 @@ def by_table(move: Move, without: Consent, resume: Change, due_unix_ms: int | No
         due_ms, resumed = options.delay_until_unix_ms if due_unix_ms is None else due_unix_ms, resume(options)
         after = resumed.after if resumed.unmet_unix_ms else ()
         options = moves.carry(move, moves.as_of(options, due_ms, after, resumed.unmet_unix_ms), without)
-        return replace(options, unmet_unix_ms=options.unmet_unix_ms or now_unix_ms) if move is Move.REDRIVE else options
+        if move is not Move.REDRIVE:
+            return options
+        if Property.DEADLINE in without and options.unique_key.startswith(ANY_SHARD_KEY_PREFIX):
+            options = replace(options, expires_unix_ms=LIFTED_UNIX_MS)
+        return replace(options, unmet_unix_ms=options.unmet_unix_ms or now_unix_ms)
 
     return change
 
