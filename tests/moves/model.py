@@ -196,7 +196,8 @@ class Model:
         runs = [one for one in here if one.send is parent and one.end == "done"]
         if any(one.ended_s <= until_s <= one.undone_s for one in runs):
             return True
-        has_left = any(one.copy is stay.copy and stay.queue.purged_s < one.ended_s < math.inf for one in here)
+        own = (one for one in here if one.copy is stay.copy and parent in one.linked)
+        has_left = any(stay.queue.purged_s < one.ended_s < math.inf for one in own)
         if runs and has_left and until_s == math.inf:
             return False
         former = stay.previous
@@ -234,7 +235,10 @@ class Model:
             stay.previous.is_doubtful = True
 
     def _link(self, stay, arrived):
-        """Find the dependencies of a message that has arrived, in both directions."""
+        """Find the dependencies of a message that has arrived, in both directions.
+
+        ``linked`` has those that count in its queue. The others were met in another one, by another run.
+        """
         if stay.source is not None:
             return
         tasks = self.tasks(stay.queue)
@@ -242,10 +246,11 @@ class Model:
         along &= set() if former is None else former.linked if stay.way == "replay" else former.unmet
         stay.unmet = {one for one in stay.send.parents if one in along or not self._knows_success(stay, one)}
         stay.linked = set(stay.send.parents if former is None else stay.unmet)
+        stay.linked.update(*(one.linked for one in self.stays if one.copy is stay.copy and one.queue is stay.queue))
         stay.is_orphan = not stay.unmet <= {one.send for one in tasks}
         if stay.way == "undo":
             for child in tasks:
-                if stay.send in child.send.parents:
+                if stay.send in child.linked:
                     child.unmet.add(stay.send)
 
     def end(self, stay, how):
@@ -353,6 +358,8 @@ class Model:
         if self.is_held(stay) or stay.source is not None:
             return ""
         here = {one.send for one in self.tasks(stay.queue)}
+        ended = (one for one in self.stays if one.queue is stay.queue and stay.arrived_s < one.ended_s < math.inf)
+        here -= {one.send for one in ended if one.end == "failed" and stay.queue.fifo}  # There it fails in its turn.
         rivals = [one for one in self.rivals(stay.send, stay.queue) if one is not stay]
         reasons = {
             "deadline": self.is_late(stay),

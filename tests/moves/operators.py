@@ -146,7 +146,7 @@ def undo(world, number, queue, *, since=0, until=0, again=False, partial=False, 
         expected.append(world.arrive(stay.copy, queue, "undo", stay, source=stay.source, is_optional=is_optional))
         expected[-1].waives = done.waived | ({"order"} if has_twin else set())  # Nothing tells which one is back.
     for stay in _check_count(world, "undo", done, expected):
-        for child in (one for one in stays if stay.send in one.send.parents and not stay.end and not stay.source):
+        for child in (one for one in stays if stay.send in one.linked and not stay.end and not stay.source):
             has_run = _has_run(world, child)
             if world.is_held(child):
                 child.copy.waived |= done.waived & {"dependencies"}
