@@ -38,6 +38,10 @@ FOUND = {
         Setup(),
         [CHARGE, *[("copy", OUT)] * 2, ("move", BACK), ("move", OUT), ("replay", BACK | {"waiting": True})],
     ),
+    "a message that two moves have renamed is replayed once": (
+        Setup(statuses=(False, False)),
+        [CHARGE, ("move", OUT), ("move", BACK), ("receive", ORDERS | {"then": "succeed"}), ("replay", OUT)],
+    ),
 }
 
 

@@ -1,17 +1,19 @@
 """Chooses the messages of a replay.
 
 Model: a first reading follows each send through its returns, by an undo or a redrive, to its last fate. A second
-reading meets the sends again, in their order.
+reading meets the sends again, in their order. A message that other queues have renamed is known by its content.
 Invariants: a send is replayed once, and never its returns. A task is replayed only if each of its dependencies is done,
 or is replayed too, and then it waits for that one at the target.
 """
 
+from array import array
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
 from distribution_manager.admin.operation_log.log_reader import LoggedEntry, MistakeError
 from distribution_manager.admin.operation_log.selection import (
+    KEYS_PER_PAGE,
     REFERENCES_MAX,
     Arrival,
     Counts,
@@ -24,7 +26,7 @@ from distribution_manager.admin.operation_log.selection import (
 )
 from distribution_manager.core.etcd.records import number_of
 from shadowq.protocol import moves, reruns
-from shadowq.protocol.commands import Accept, Undo
+from shadowq.protocol.commands import Accept, Content, OutboxMessage, Undo
 from shadowq.protocol.history import BY_OPERATOR, Fate, Identity
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.moves import Consent, Move, Property
@@ -49,31 +51,49 @@ class Fates:
         self._twins: dict[Place, Place] = {}
         """Copies share an id. For a message that is away, this has the copy that left before it."""
         self._next: dict[Place, Place] = {}
+        self._hashes = defaultdict[Place, array[int]](lambda: array("q", [0]) * KEYS_PER_PAGE)
+        """This has the hash of each arrival's content, by its shard and its page of keys."""
+        self._left: dict[int, list[Identity]] = {}
+        """This has the ids of the messages that have left, by that hash."""
 
     def read(self, shard: int, logged: LoggedEntry) -> None:
         """Raises MistakeError if the range needs too much memory."""
         self._courses[shard].read(logged)
         for one in arrivals(logged):
             self._arrived[shard][one.key] = True
+            self._hashes[shard, one.key // KEYS_PER_PAGE][one.key % KEYS_PER_PAGE] = _hash_of(one.content)
             self.awaited.update((name, one.content.group_id) for name in (one.content.task or NO_OPTIONS).after)
             if one.carried is None or one.carried.copy:
                 continue
             if type(one.command) is Undo:
                 self._next[number_of(one.command.source), one.carried.number] = shard, one.key
                 self._returns[shard][one.key] = True
-            elif type(one.command) is Accept and (former := self._away.pop(one.carried.message_id, None)):
+            elif type(one.command) is Accept and (former_id := self._former_id(one.carried)):
+                former = self._away.pop(former_id)
                 self._next[former], self._returns[shard][one.key] = (shard, one.key), True
                 if former in self._twins:
-                    self._away[one.carried.message_id] = self._twins.pop(former)
+                    self._away[former_id] = self._twins.pop(former)
         for fate, key, identity, detail in logged.events:
             if fate is Fate.REMOVED and self._arrived[shard][key]:
                 if identity in self._away:
                     self._twins[shard, key] = self._away[identity]
                 self._away[identity] = shard, key
+                its_hash = self._hashes[shard, key // KEYS_PER_PAGE][key % KEYS_PER_PAGE]
+                self._left.setdefault(its_hash, []).append(identity)
             elif fate is Fate.DELETED and detail != BY_OPERATOR:
                 self._done[shard][key] = True
-        if len(self.awaited) + len(self._away) + len(self._twins) > REFERENCES_MAX:
+        if len(self.awaited) + max(len(self._away), len(self._left)) + len(self._twins) > REFERENCES_MAX:
             raise MistakeError(f"the range has over {REFERENCES_MAX:,} dependencies and moves: replay a shorter one")
+
+    def _former_id(self, carried: OutboxMessage) -> Identity | None:
+        """Return the id under which this message has left the queue, if it has."""
+        if carried.message_id in self._away:
+            return carried.message_id
+        equal = self._left.get(_hash_of(carried.content)) if carried.redriven else None
+        while equal:
+            if (identity := equal.pop()) in self._away:
+                return identity
+        return None
 
     def is_return(self, shard: int, arrival: Arrival) -> bool:
         return type(arrival.command) is Undo or bool(self._returns[shard][arrival.key])
@@ -83,6 +103,10 @@ class Fates:
         while (shard, key) in self._next:
             shard, key = self._next[shard, key]
         return self._courses[shard].of(key), bool(self._done[shard][key])
+
+
+def _hash_of(content: Content) -> int:
+    return hash((content.body, content.attributes, content.group_id, content.sender_id, content.trace_header))
 
 
 @dataclass
