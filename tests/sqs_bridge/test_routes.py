@@ -313,7 +313,7 @@ def test_a_route_leaves_the_allowed_regions_only_by_consent(cluster, here: Sqs) 
     for inbound, outbound in ([], [(source.name, [free.url])]), ([(free.name, [source.url])], []):
         with pytest.raises(ConfigError, match="To bridge anyway, add --without regions"):
             routes(inbound, outbound)
-        assert len(routes(inbound, outbound, without=frozenset({Property.REGIONS}))) == 1
+        assert len(routes(inbound, outbound, rules=Rules(30, without=frozenset({Property.REGIONS})))) == 1
     assert len(routes([], [(source.name, [confined.url])])) == 1
     with pytest.raises(ClusterError, match="AllowedExports"):
         cluster.admin.call(BRIDGE_DIVERT({"queue": source.name}, free.name))
