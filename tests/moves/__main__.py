@@ -24,7 +24,7 @@ def main():
     parser.add_argument("--whole", action="store_true", help="do not shrink the examples that fail")
     options = parser.parse_args()
     failures, reached, began_s = defaultdict(list), Counter(), time.monotonic()
-    with ProcessPoolExecutor(options.jobs, initializer=prepare_process) as pool:
+    with ProcessPoolExecutor(options.jobs, initializer=prepare_process, max_tasks_per_child=50) as pool:
         for count, example in enumerate(pool.map(run_seed, options.seeds, chunksize=10), 1):
             reached += example.reached
             if example.kind:

@@ -8,7 +8,7 @@ from dataclasses import replace
 import msgspec
 
 from tests.moves.model import DEFAULT_PRIORITY, UNIT_S, Copy, Send, require
-from tests.moves.service import RefusedError
+from tests.moves.service import SMALL_BOUNDS, RefusedError
 from tests.moves.world import arn
 
 STATUSES_PER_CALL = 10
@@ -129,7 +129,8 @@ def receive(world, number, queue, *, most=1, then="hold"):
     live = world.live(queue)
     if len({one.send.body for one in live}) < len(live):
         most = 1  # Nothing else tells which handle belongs to which copy.
-    ready = [one for one in live if world.is_ready(one)]
+    window = SMALL_BOUNDS["window_messages"] if queue.fifo and world.setup.small_limits else None
+    ready = [one for one in live[:window] if world.is_ready(one)]  # As in SQS, a FIFO receive sees only the oldest.
     messages = world.sqs("ReceiveMessage", queue, MaxNumberOfMessages=most, VisibilityTimeout=UNIT_S // 2)
     counts = {row["number"]: row["receives"] for row in world.listing(queue.name)}
     batch = []

@@ -297,6 +297,10 @@ def _note_moves(world, act, queue, target, chosen, *, done):
             is_excused = "order" in done.waived | earlier.copy.waived | stay.copy.waived
             require(is_excused, "order", act, f"{stay} has overtaken {earlier.send.body}")
         world.end(stay, "moved")
+        is_overdue = stay.source and stay.send.deadline_s < world.now() and "deadline" not in stay.copy.waived
+        if act == "move task" and is_overdue and target.dead is None:  # The target would drop it, so it goes back.
+            expected.append(world.arrive(stay.copy, queue, "dead letter", stay, source=stay.source))
+            continue
         way = "redrive" if stay.source is target else "move"
         expected.append(world.arrive(stay.copy, target, way, stay))
         expected[-1].waives = done.waived
