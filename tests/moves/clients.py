@@ -223,9 +223,12 @@ def statuses(world, number, queue):
 
 
 def _is_input(world, parent):
-    """An erasure spares the results that unfinished tasks depend on, and removes them soon after those have ended."""
+    """An erasure spares the results that unfinished tasks depend on, and removes them soon after those have ended.
+
+    A dead letter is unfinished, since it can be redriven.
+    """
     children = (one for one in world.stays if one.queue is parent.queue and parent.send in one.send.parents)
-    return any(one.ended_s > world.now() - UNIT_S // 2 for one in children)
+    return any(one.ended_s > world.now() - UNIT_S // 2 or (one.end == "failed" and one.queue.dead) for one in children)
 
 
 def wait(world, number, *, units=1):

@@ -361,7 +361,8 @@ class Model:
         ended = (one for one in self.stays if one.queue is stay.queue and stay.arrived_s < one.ended_s < math.inf)
         here -= {one.send for one in ended if one.end == "failed" and stay.queue.fifo}  # There it fails in its turn.
         behind = {one.send for one in self.tasks(stay.queue) if one.rank > stay.rank}
-        here -= behind if stay.queue.fifo and stay.is_orphan else set()  # A dependency that came later cannot help.
+        if stay.queue.fifo and (stay.is_orphan or (stay.way == "redrive" and stay.queue.dead is not None)):
+            here -= behind  # A dependency that comes later cannot help.
         rivals = [one for one in self.rivals(stay.send, stay.queue) if one is not stay]
         reasons = {
             "deadline": self.is_late(stay),

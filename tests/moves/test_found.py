@@ -42,6 +42,17 @@ FOUND = {
         Setup(statuses=(False, False)),
         [CHARGE, ("move", OUT), ("move", BACK), ("receive", ORDERS | {"then": "succeed"}), ("replay", OUT)],
     ),
+    "a copied task waits for its dependency although an earlier copy of that has run": (
+        Setup(),
+        [
+            ("send", ORDERS),
+            ("copy", OUT),
+            ("receive", {"queue": "other", "then": "swallow"}),
+            ("send", ORDERS | {"after": ("m1",), "priority": 5}),
+            *[("copy", OUT)] * 2,
+            ("copy", BACK),
+        ],
+    ),
 }
 
 

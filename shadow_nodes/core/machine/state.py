@@ -279,7 +279,7 @@ class State:
             return lambda options: resuming.lasting(options) if options and lasts else options
         keeps_statuses = self.settings.rules.status_ms > 0
         if type(message) is Task and not message.source and (keeps_statuses or (is_whole and message.waits_for)):
-            resume = resuming.from_own_queue(self.index, message, self.now_ms, self.unix_offset_ms)
+            resume = resuming.from_own_queue(self.index, message, self.now_ms, self.unix_offset_ms, is_whole=is_whole)
         else:
             resume = resuming.from_other_queue(message, began_unix_ms)
         if not is_whole:

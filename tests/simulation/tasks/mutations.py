@@ -244,7 +244,7 @@ _WORKFLOW_FAULTS = (
         "Send([Content(one.body, one.attributes, one.group_id, one.deduplication_id) for one in command.messages])",
     ),
     ("redrives: a task brings names", DEPENDENCIES, "Parents(tuple(ids))", "Parents(options.after)"),
-    ("redrives: a met dependency comes back", RESUMING, " if not _has_succeeded(index, one)", ""),
+    ("redrives: a met dependency comes back", RESUMING, "or not _has_succeeded(index, one)", "or True"),
     ("redrives: a delay is lost", RESUMING, "until_ms if until_ms > now_ms else 0", "0"),
     ("redrives: a deadline is lost", RESUMING, "moves.as_of(options, due_ms,", "moves.as_of(resumed, due_ms,"),
     ("dead letters: a FIFO task fails at once", DEPENDENCIES, "if failure and task.waits_for:", "if False:"),

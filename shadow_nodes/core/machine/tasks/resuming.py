@@ -61,13 +61,18 @@ def due_ms(message: Message, now_ms: int, *, with_retries: bool) -> int:
     return until_ms if until_ms > now_ms else 0
 
 
-def unmet(index: TaskIndex, task: Task) -> tuple[str, ...] | None:
-    """Return the ids of the dependencies that a blocked task has not met. Before version 5 they were not noted."""
-    parents = index.parents.get(task.key)
-    return None if parents is None else tuple(one for one in parents.ids if not _has_succeeded(index, one))
+def unmet(index: TaskIndex, task: Task, *, is_whole: bool = True) -> tuple[str, ...] | None:
+    """Return the ids of the dependencies that a blocked task has not met. Before version 5 they were not noted.
+
+    Since version 7 (``is_whole``), the success of an earlier copy does not count while the task waits for a later one.
+    """
+    if (parents := index.parents.get(task.key)) is None:
+        return None
+    awaited = {one.id for one in map(index.tasks.get, task.waits_for) if one is not None and is_whole}
+    return tuple(one for one in parents.ids if one in awaited or not _has_succeeded(index, one))
 
 
-def from_own_queue(index: TaskIndex, task: Task, now_ms: int, unix_offset_ms: int) -> Change:
+def from_own_queue(index: TaskIndex, task: Task, now_ms: int, unix_offset_ms: int, *, is_whole: bool) -> Change:
     """The task leaves a queue that has obeyed its options. Since version 7, only the mark and ``after`` count."""
     if task.phase is not Phase.BLOCKED:
         return partial(replace, after=(), unmet_unix_ms=0)
@@ -78,7 +83,7 @@ def from_own_queue(index: TaskIndex, task: Task, now_ms: int, unix_offset_ms: in
     }
     if task.expires_ms <= now_ms:  # a redrive could not help it otherwise
         changes["expires_unix_ms"] = 0
-    if (after := unmet(index, task)) is not None:  # by now, their names may stand for other tasks
+    if (after := unmet(index, task, is_whole=is_whole)) is not None:  # by now, their names may stand for other tasks
         changes["after"] = after
     return partial(replace, **changes)
 
