@@ -103,9 +103,9 @@ class _Delivery:
         return "" if name in (self._name, self._source.name) else name
 
     def _is_closed(self, target: QueueMetadata, message: OutboxMessage) -> bool:
-        """A redrive has a consent of its own. A dead letter that its target would drop unrun goes back."""
+        """A redrive has a consent of its own. An overdue dead letter goes back if its target could not keep it."""
         if _is_overdue(message) and target.name != self._source.name and self._env.version >= versions.WHOLE_MOVES:
-            return not dead_letter_queue(target) or target.attributes.get("OnDeadline") == "drop"
+            return not dead_letter_queue(target)
         if message.owner:
             return target.creator not in ("", message.owner) or leaves_regions(self._source, target)
         return self._source.name in target.closed_to and (message.copy or not message.redriven)

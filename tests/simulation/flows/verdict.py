@@ -291,6 +291,7 @@ class Travels:
         departures = stay.departures
         if self._books[shard].moves_returned:
             departures = [one for one in departures if one.target != shard or one.message.source]
+            departures = [one for one in departures if one.target != shard or not _is_overdue(one.message)]
         dead = [one for one in self._lasting(departures) if not one.message.redriven]
         if len(dead) > len(stay.received) + sum(map(_may_expire, stay.arrivals)):
             report("loop", f"{stay} became a dead letter {len(dead)} times, and was received as {len(stay.received)}")
@@ -325,6 +326,12 @@ class Travels:
                 most, is_owed = sum(count for name, count in asked.items() if name in self._deleted_names), False
             if twin and not min(most, is_owed) <= got[twin] <= most:
                 report("copies" if copies else "notices", f"{life.name} got {got[twin]} for {stay}, not {most}")
+
+
+def _is_overdue(message: commands.OutboxMessage) -> bool:
+    """Such a dead letter returns from a redrive whose target would drop it, and keeps its source."""
+    options = message.content.task
+    return options is not None and 0 < options.expires_unix_ms <= options.unmet_unix_ms
 
 
 def _may_expire(arrival: Arrival) -> bool:
