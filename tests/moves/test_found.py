@@ -42,6 +42,16 @@ FOUND = {
         Setup(statuses=(False, False)),
         [CHARGE, ("move", OUT), ("move", BACK), ("receive", ORDERS | {"then": "succeed"}), ("replay", OUT)],
     ),
+    "an undo does not pass a handled FIFO message that is too late to return": (
+        Setup(fifo=True),
+        [
+            CHARGE,
+            ("send", ORDERS | {"group": "a", "deadline": 3}),
+            ("receive", ORDERS | {"most": 2, "then": "succeed"}),
+            ("wait", {"units": 3}),
+            UNDO,
+        ],
+    ),
     "a copied task waits for its dependency although an earlier copy of that has run": (
         Setup(),
         [

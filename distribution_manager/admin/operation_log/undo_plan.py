@@ -268,7 +268,13 @@ class Survey:
         if standing is _Standing.RETURNS:
             places.setdefault(group, array("q")).append(-place)
         elif group in places or group in self.relations.undone_groups:
-            self._last_places[standing][group] = max(place, self._last_places[standing].get(group, 0))
+            self._note_staying((shard, arrival.key), group, place, standing)
+
+    def _note_staying(self, where: InShard, group: str, place: int, standing: _Standing) -> None:
+        """A message that the undo leaves out has been handled all the same, if a consumer has deleted it."""
+        is_handled = standing is _Standing.FAILED and self.courses[where[0]].of(where[1]) == MessageState.DELETED
+        last = self._last_places[_Standing.DONE if is_handled else standing]
+        last[group] = max(place, last.get(group, 0))
 
     def _note_task(self, where: InShard, arrival: Arrival, standing: _Standing | None) -> None:
         options, group, task_id = _options(arrival), arrival.content.group_id, message_id(*arrival.identity)
@@ -355,6 +361,7 @@ class Survey:
                 if step.standing is _Standing.RETURNS and self._failed_parents(step):
                     step.standing, self._taken[step.where[0]][step.where[1]] = _Standing.FAILED, False
                     blocked.add((step.group, step.place))
+                    self._note_staying(step.where, step.group, step.place, step.standing)
         self.counts.blocked, self.counts.messages = len(blocked), self.counts.messages - len(blocked)
         return blocked
 
