@@ -193,9 +193,9 @@ def test_a_busy_queue_cannot_take_the_history_of_a_quiet_one(tmp_path):
         short = 'shadowq_node_history_short{{queue="{}",shard="0"}}'.format
         for node in "node-a", "node-b", "node-c":
             wait_for(lambda node=node: metrics(cluster, node).get(short("busy")) == 1, WAIT_S)
-            found = metrics(cluster, node)
-            assert found[short("quiet")] == 0
-            assert 0 < found["shadowq_node_history_bytes"] <= budget_bytes
+            # The gauge is sampled once a second, so it may still be from the middle of the sends.
+            wait_for(lambda node=node: 0 < metrics(cluster, node)["shadowq_node_history_bytes"] <= budget_bytes, WAIT_S)
+            assert metrics(cluster, node)[short("quiet")] == 0
         assert "the history of busy begins at" in you.fails("undo", "busy", "--since", since)
         assert you.result("undo", "quiet", "--since", since)["messages"] == 40
         assert busy.get("ApproximateNumberOfMessagesDelayed") == "1"
