@@ -99,6 +99,8 @@ def test_a_move_shows_its_refusal_and_asks_for_consent(you, sqs):
     you.see("outside its AllowedRegions")
     you.click("Count again without regions", "Move 1 message", "Done")
     other.wait_for(1)
+    you.go("regions")
+    sqs.delete_queue(QueueUrl=queue.url)  # It would outlive the loss of two regions, which a later test counts.
 
 
 def test_buttons_name_the_role_that_they_need(you, sqs):

@@ -67,10 +67,10 @@ def test_an_act_is_stopped_and_the_page_s_own_node_is_evacuated_and_forgotten(
 
     you.page.route(lambda url: "act=move" in url, hold_back_answers_after_the_first_move)
     you.click("Move 10,000 messages")
-    you.see(r"The move in \w+ has (stopped|ended) after [1-9]")
+    you.see(r"The move in \w+ has (stopped|ended) after (at least )?[1-9]")
     you.page.unroute_all(behavior="wait")
     left = held(cluster, queue.name)
-    you.see(f" after {len(sent) - len(left):,} messages")
+    you.see(f" after (at least )?{len(sent) - len(left):,} messages")
     you.click("Dismiss")
 
     you.go("regions")
