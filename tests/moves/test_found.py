@@ -52,6 +52,10 @@ FOUND = {
             UNDO,
         ],
     ),
+    "a FIFO task comes back although a copy of its handled dependency waits behind it": (
+        Setup(fifo=True),
+        [CHARGE, ("copy", OUT), SHIP, SWALLOW, SWALLOW, ("copy", BACK), ("undo", ORDERS | {"body": "m3"})],
+    ),
     "a copied task waits for its dependency although an earlier copy of that has run": (
         Setup(),
         [

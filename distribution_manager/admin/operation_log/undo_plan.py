@@ -164,6 +164,8 @@ class _Step:
     """It has come back before its dependencies did, and has not run since."""
     twins: tuple[InShard, ...] = ()
     """Copies share an id. If the id has arrived more than once, these are its messages in the queue."""
+    has_done_twin: bool = False
+    """A message with this id has been handled, and stays so."""
 
 
 class Wait(NamedTuple):
@@ -284,14 +286,16 @@ class Survey:
             step = self._steps[task_id] = _Step(_Standing.FAILED, where, group, 0, {})
         if step is not None:
             step.parents |= {self._names.get(hash((group, one)), (one,))[0]: one for one in options.after}
+            course, is_back = self.courses[where[0]].of(arrival.key), self.returned.of(where[0])[arrival.key]
+            is_done = _STANDINGS.get(course) is _Standing.DONE and standing is not _Standing.RETURNS and not is_back
+            step.has_done_twin |= is_done
             if standing is not None:
                 if step.standing in _IN_QUEUE and step.where not in step.twins:
                     step.twins += (step.where,)
                 if standing in _IN_QUEUE and step.place:
                     step.twins += (where,)
                 step.standing, step.where, step.place = standing, where, _place(arrival)
-                has_run = self.courses[where[0]].of(arrival.key) == MessageState.DELETED
-                step.may_lack_parents = bool(options.unmet_unix_ms) and not has_run
+                step.may_lack_parents = bool(options.unmet_unix_ms) and course != MessageState.DELETED
         returns = standing is _Standing.RETURNS
         is_known = hash((group, options.name)) in self._names
         if options.name and not is_known and (is_parent or returns):
@@ -342,8 +346,9 @@ class Survey:
         """
         if (parent := self._steps.get(parent_id)) is None:
             return _Standing.DEAD_LETTER if step.may_lack_parents else _Standing.DONE
-        is_behind = self.settings.fifo and parent.place > step.place and parent.standing is not _Standing.DONE
-        return _Standing.FAILED if is_behind else parent.standing
+        if self.settings.fifo and parent.place > step.place and parent.standing is not _Standing.DONE:
+            return _Standing.DONE if parent.has_done_twin else _Standing.FAILED
+        return parent.standing
 
     def _failed_parents(self, step: _Step) -> set[str]:
         """A task can wait for a dead letter's redrive, unless it would hold up its FIFO group."""
