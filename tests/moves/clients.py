@@ -45,6 +45,8 @@ def send(world, number, queue, *, row=False, after=(), by_name=False, due="", de
         "name": one.name,
         "after": ",".join(_reference(world, stay, one, by_name) for stay in parents),
         "reply-to": one.replies and "replies",
+        "first-progress": one.progress,
+        "estimate-seconds": one.estimate_s,
     }
     attributes = {f"shadowq.{name}": str(value) for name, value in options.items() if value} | {"label": one.body}
     rivals = world.rivals(one, queue)
@@ -131,7 +133,8 @@ def receive(world, number, queue, *, most=1, then="hold"):
         most = 1  # Nothing else tells which handle belongs to which copy.
     window = SMALL_BOUNDS["window_messages"] if queue.fifo and world.setup.small_limits else None
     ready = [one for one in live[:window] if world.is_ready(one)]  # As in SQS, a FIFO receive sees only the oldest.
-    messages = world.sqs("ReceiveMessage", queue, MaxNumberOfMessages=most, VisibilityTimeout=UNIT_S // 2)
+    asked = {"MaxNumberOfMessages": most, "VisibilityTimeout": UNIT_S // 2, "MessageAttributeNames": ["All"]}
+    messages = world.sqs("ReceiveMessage", queue, **asked)
     counts = {row["number"]: row["receives"] for row in world.listing(queue.name)}
     batch = []
     for message in messages.get("Messages", []):
@@ -139,6 +142,8 @@ def receive(world, number, queue, *, most=1, then="hold"):
         same = [one for one in same if counts.get(one.row["number"], 0) > one.row["receives"]]
         require(len(same) == 1, "nothing appears", "receive", f"{message['Body']} is delivered from {queue.name}")
         require(not world.is_held(stay := same[0]), "one consumer", stay.way, f"{stay} is delivered twice")
+        progress = message["MessageAttributes"].get("shadowq.progress", {}).get("StringValue", "")
+        require(stay.source or progress == stay.send.progress, "progress", stay.way, f"{stay} starts at {progress!r}")
         stay.handle, stay.receives = message["ReceiptHandle"], stay.receives + 1
         stay.held_until_s = world.now() + UNIT_S // 2
         batch.append(stay)

@@ -171,6 +171,7 @@ class Dice:
         options |= self._some(
             0.3, deadline=[1, 2, 3], key=exclusive if self.setup.fifo else ["k", "k", "l", *exclusive]
         )
+        options |= self._some(progress=["begun"], estimate_s=[7])
         options |= self._some(0.6, after=[(self._random.choice(recent),), (sends[-1],), tuple(recent[-2:])])
         if not self.setup.fifo:
             options |= self._some(0.3, priority=[1, 4, 5], due=["delay", "until", "DelaySeconds"])

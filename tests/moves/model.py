@@ -69,6 +69,8 @@ class Send:
     name: str = ""
     parents: tuple[Send, ...] = ()
     replies: bool = False
+    progress: str = ""
+    estimate_s: int = 0
 
 
 @dataclass(eq=False)

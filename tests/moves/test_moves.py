@@ -33,6 +33,7 @@ def test_a_seed_gives_the_same_run_each_time():
         ("delay_until_unix_ms", {"due": "until"}, "due time (copy)"),
         ("unique_key", {"key": "k"}, "unique key (copy)"),
         ("priority", {"priority": 1}, "priority (copy)"),
+        ("first_progress", {"progress": "begun"}, "progress (copy)"),
     ],
 )
 def test_a_move_that_drops_an_option_is_found_and_shrunk(monkeypatch, lost, options, kind):
