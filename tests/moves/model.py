@@ -200,7 +200,7 @@ class Model:
             return True
         own = (one for one in here if one.copy is stay.copy and parent in one.linked)
         has_left = any(stay.queue.purged_s < one.ended_s < math.inf for one in own)
-        if runs and has_left and until_s == math.inf:
+        if parent in stay.unmet or (runs and has_left and until_s == math.inf):
             return False
         former = stay.previous
         return former is not None and self._knows_success(former, parent, min(former.ended_s, stay.arrived_s))
@@ -245,7 +245,7 @@ class Model:
             return
         tasks = self.tasks(stay.queue)
         former, along = stay.previous, {one.send for one in tasks if one in arrived}
-        along &= set() if former is None else former.linked if stay.way == "replay" else former.unmet
+        along &= set() if former is None else former.linked if stay.way in ("replay", "undo") else former.unmet
         stay.unmet = {one for one in stay.send.parents if one in along or not self._knows_success(stay, one)}
         stay.linked = set(stay.send.parents if former is None else stay.unmet)
         stay.linked.update(*(one.linked for one in self.stays if one.copy is stay.copy and one.queue is stay.queue))
