@@ -52,6 +52,10 @@ FOUND = {
             UNDO,
         ],
     ),
+    "an undo does not pass a handled dependent that is too late to return": (
+        Setup(),
+        [CHARGE, ("send", SHIP[1] | {"deadline": 1}), SWALLOW, SWALLOW, ("wait", {"units": 2}), UNDO],
+    ),
     "a FIFO task comes back although a copy of its handled dependency waits behind it": (
         Setup(fifo=True),
         [CHARGE, ("copy", OUT), SHIP, SWALLOW, SWALLOW, ("copy", BACK), ("undo", ORDERS | {"body": "m3"})],

@@ -220,6 +220,10 @@ class Courses:
         course, later = self._marks[key], bisect_right(self._purges, (key, MessageState.PURGED))
         return self._purges[later][1] if course == MessageState.WAITS and later < len(self._purges) else course
 
+    def is_chosen(self, arrival: Arrival) -> bool:
+        """Return whether the undo asks for this message."""
+        return self.of(arrival.key) >= MessageState.DELETED and self.wanted.takes(arrival.content)
+
     def read(self, logged: LoggedEntry) -> None:
         wanted, time_ms = self.wanted, logged.entry.unix_ms
         in_range = wanted.since_ms <= time_ms <= wanted.until_ms

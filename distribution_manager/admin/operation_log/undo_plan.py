@@ -165,7 +165,7 @@ class _Step:
     twins: tuple[InShard, ...] = ()
     """Copies share an id. If the id has arrived more than once, these are its messages in the queue."""
     has_done_twin: bool = False
-    """A message with this id has been handled, and stays so."""
+    """A message with this id has been handled, and the operator does not doubt that."""
 
 
 class Wait(NamedTuple):
@@ -237,7 +237,7 @@ class Survey:
         courses, counts, key = self.courses[shard], self.counts, arrival.key
         course, wanted, send = courses.of(key), courses.wanted, self.relations.send_of(arrival)
         last_move = self.relations.last_moves.get(send)
-        is_chosen = course >= MessageState.DELETED and wanted.takes(arrival.content)
+        is_chosen = courses.is_chosen(arrival)
         counts.operator_deletes += courses.operator_deletes[key] and wanted.takes(arrival.content)
         is_late = is_chosen and not (arrival.is_dead_letter or self.returned.of(shard)[key])
         is_late = is_late and moves.is_too_late(Move.UNDO, arrival.content, self.now_ms, self.without)
@@ -273,10 +273,13 @@ class Survey:
             self._note_staying((shard, arrival.key), group, place, standing)
 
     def _note_staying(self, where: InShard, group: str, place: int, standing: _Standing) -> None:
+        last = self._last_places[self._as_successor(where, standing)]
+        last[group] = max(place, last.get(group, 0))
+
+    def _as_successor(self, where: InShard, standing: _Standing) -> _Standing:
         """A message that the undo leaves out has been handled all the same, if a consumer has deleted it."""
         is_handled = standing is _Standing.FAILED and self.courses[where[0]].of(where[1]) == MessageState.DELETED
-        last = self._last_places[_Standing.DONE if is_handled else standing]
-        last[group] = max(place, last.get(group, 0))
+        return _Standing.DONE if is_handled else standing
 
     def _note_task(self, where: InShard, arrival: Arrival, standing: _Standing | None) -> None:
         options, group, task_id = _options(arrival), arrival.content.group_id, message_id(*arrival.identity)
@@ -287,8 +290,8 @@ class Survey:
         if step is not None:
             step.parents |= {self._names.get(hash((group, one)), (one,))[0]: one for one in options.after}
             course, is_back = self.courses[where[0]].of(arrival.key), self.returned.of(where[0])[arrival.key]
-            is_done = _STANDINGS.get(course) is _Standing.DONE and standing is not _Standing.RETURNS and not is_back
-            step.has_done_twin |= is_done
+            is_chosen = self.courses[where[0]].is_chosen(arrival)
+            step.has_done_twin |= _STANDINGS.get(course) is _Standing.DONE and not (is_chosen or is_back)
             if standing is not None:
                 if step.standing in _IN_QUEUE and step.where not in step.twins:
                     step.twins += (step.where,)
@@ -390,8 +393,8 @@ class Survey:
                     self._standing_of(one, step) is _Standing.DEAD_LETTER for one in parents
                 )
             elif waits := self._waits_of(task_id):
-                dependents[step.standing].append(task_id)
-                if step.standing is not _Standing.DONE:  # A dead letter or a moved task may return.
+                dependents[standing := self._as_successor(step.where, step.standing)].append(task_id)
+                if standing is not _Standing.DONE:  # A dead letter or a moved task may return.
                     self.waits[step.where[0]].setdefault(step.group, []).extend(waits)
         self.counts.dependents = len(dependents[_Standing.DONE])
         self.counts.dependent_ids = dependents[_Standing.DONE][:DEPENDENTS_NAMED_MAX]
