@@ -5,9 +5,12 @@ from itertools import pairwise
 
 import pytest
 
+from distribution_manager.admin.operation_log import replayed_sends
+from shadowq.protocol.tasks import ANY_SHARD_KEY_PREFIX, REDRIVEN
 from tests.moves.service import Service
 from tests.moves.virtual_time import virtual_world
-from tests.tasks.test_operator_moves import HOUR_S, Operator
+from tests.tasks.client import attribute
+from tests.tasks.test_operator_moves import HOUR_S, Operator, celery_task
 
 
 @pytest.fixture
@@ -51,3 +54,40 @@ def test_a_chain_with_an_overdue_step_comes_back_at_its_first_other_step(you, ve
     else:
         you.run(verb, source, target)
     assert [json.loads(body)["body"] for some in you.work(source) + you.work(target) for body in some] == [back]
+
+
+def test_an_undo_keeps_a_task_that_it_sends_ahead_of_its_cancelled_dependency(you):
+    queue = you.queue()
+    queue.send("ship", after=queue.send("charge"))
+    queue.delete(*queue.receive())
+    you.service.wait(0.2)
+    you.service.admin("POST", "undo", queue=queue.name, since_ms=1)
+    you.run("delete", queue)
+    you.service.admin("POST", "undo", queue=queue.name, since_ms=1, again=1, operator_deletes=1, rate=5)
+    assert you.work(queue) == [["charge"], ["ship"]]
+
+
+def test_a_celery_task_that_is_moved_without_its_deadline_tells_its_worker(you):
+    source, target = you.queue(), you.queue()
+    source.send(celery_task("late", you.service.now() + 60), unique_key=f"{ANY_SHARD_KEY_PREFIX}late")
+    you.service.wait(120)
+    you.run("move", source, target, without="deadline")
+    (message,) = you.receive_message(QueueUrl=target.url, MessageAttributeNames=[REDRIVEN])["Messages"]
+    assert attribute(message, REDRIVEN) == "true"
+
+
+def test_a_replay_follows_only_messages_of_its_range_that_can_return(you, monkeypatch):
+    monkeypatch.setattr(replayed_sends, "REFERENCES_MAX", 2)
+    queue, other = you.queue(statuses=False, MessageRetentionPeriod=60), you.queue(statuses=False)
+    for _ in range(3):
+        queue.send("tick")
+    you.service.wait(200)
+    other.send("tick")
+    you.run("move", other, queue)
+    assert you.work(queue) == [["tick"]]
+    until_ms = int(1000 * you.service.now())
+    you.service.wait(1)
+    for number in range(3):
+        queue.send(f"later {number}")
+    you.run("move", queue, other)
+    assert you.run("replay", queue, you.queue(), until_ms=until_ms)["done"] == 4

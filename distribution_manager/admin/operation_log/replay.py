@@ -155,7 +155,7 @@ class _Replay:
         until_ms = int(min(wanted.until_ms, self.queues.unix_ms))
         self.out.next_seq = lambda: self._next_seq
         if not is_topic(self.source.name):
-            first_ms = await self._read_fates(reader, shard_number, self.began_seq - 1, wanted.end_seq)
+            first_ms = await self._read_fates(reader, shard_number, self.began_seq - 1, wanted.end_seq, wanted)
             if self.home is not None and first_ms:
                 await self._read_home(self.home, first_ms, reader.horizon_ms)
         if self._fates.awaited and STATUS_RETENTION not in self.target.attributes:
@@ -203,12 +203,15 @@ class _Replay:
             return [None] * len(references)
         return await self.queues.describe_many(self.source, references, INTERNAL, brief=True)
 
-    async def _read_fates(self, reader: LogReader, shard_number: int, after_seq: int, end_seq: int) -> int:
+    async def _read_fates(
+        self, reader: LogReader, shard_number: int, after_seq: int, end_seq: int, wanted: Range | None = None
+    ) -> int:
         """Note what became of a shard's messages. Return the time of the first entry, or 0 if there is none."""
         first_ms = 0
         async for logged in reader.between(after_seq, end_seq, accepts_gaps=self.accepts_gaps):
             first_ms = first_ms or logged.entry.unix_ms
-            self._fates.read(shard_number, logged)
+            is_in_range = wanted and logged.entry.seq <= wanted.last and logged.entry.unix_ms <= wanted.until_ms
+            self._fates.read(shard_number, logged, is_in_range=bool(is_in_range))
             await self.out.now_and_then(self._progress)
         return first_ms
 

@@ -44,7 +44,8 @@ class Fates:
     def __init__(self) -> None:
         self.awaited: set[Reference] = set()
         self._courses = defaultdict[int, Courses](Courses)
-        self._arrived = defaultdict[int, Marks](Marks)
+        self._followed = defaultdict[int, Marks](Marks)
+        """These messages have arrived within the range, or are their returns."""
         self._done = defaultdict[int, Marks](Marks)
         self._returns = defaultdict[int, Marks](Marks)
         self._away: dict[Identity, Place] = {}
@@ -56,25 +57,20 @@ class Fates:
         self._left: dict[int, list[Identity]] = {}
         """This has the ids of the messages that have left, by that hash."""
 
-    def read(self, shard: int, logged: LoggedEntry) -> None:
+    def read(self, shard: int, logged: LoggedEntry, *, is_in_range: bool) -> None:
         """Raises MistakeError if the range needs too much memory."""
         self._courses[shard].read(logged)
         for one in arrivals(logged):
-            self._arrived[shard][one.key] = True
-            self._hashes[shard, one.key // KEYS_PER_PAGE][one.key % KEYS_PER_PAGE] = _hash_of(one.content)
-            self.awaited.update((name, one.content.group_id) for name in (one.content.task or NO_OPTIONS).after)
-            if one.carried is None or one.carried.copy:
-                continue
-            if type(one.command) is Undo:
-                self._next[number_of(one.command.source), one.carried.number] = shard, one.key
-                self._returns[shard][one.key] = True
-            elif type(one.command) is Accept and (former_id := self._former_id(one.carried)):
-                former = self._away.pop(former_id)
+            if former := self._take_former(one):
                 self._next[former], self._returns[shard][one.key] = (shard, one.key), True
-                if former in self._twins:
-                    self._away[former_id] = self._twins.pop(former)
-        for fate, key, identity, detail in logged.events:
-            if fate is Fate.REMOVED and self._arrived[shard][key]:
+            if former or is_in_range:
+                self._followed[shard][one.key] = True
+                self._hashes[shard, one.key // KEYS_PER_PAGE][one.key % KEYS_PER_PAGE] = _hash_of(one.content)
+                self.awaited.update((name, one.content.group_id) for name in (one.content.task or NO_OPTIONS).after)
+        events = logged.events
+        may_return = {identity for fate, _, identity, _ in events if fate in (Fate.DEAD_LETTERED, Fate.MOVED)}
+        for fate, key, identity, detail in events:
+            if fate is Fate.REMOVED and identity in may_return and self._followed[shard][key]:
                 if identity in self._away:
                     self._twins[shard, key] = self._away[identity]
                 self._away[identity] = shard, key
@@ -84,6 +80,20 @@ class Fates:
                 self._done[shard][key] = True
         if len(self.awaited) + max(len(self._away), len(self._left)) + len(self._twins) > REFERENCES_MAX:
             raise MistakeError(f"the range has over {REFERENCES_MAX:,} dependencies and moves: replay a shorter one")
+
+    def _take_former(self, arrival: Arrival) -> Place | None:
+        """Return the followed message of which this one is the return, if there is one."""
+        command, carried = arrival.command, arrival.carried
+        if carried is None or carried.copy:
+            return None
+        if type(command) is Undo:
+            shard = number_of(command.source)
+            return (shard, carried.number) if self._followed[shard][carried.number] else None
+        if type(command) is not Accept or not (former_id := self._former_id(carried)):
+            return None
+        if (former := self._away.pop(former_id)) in self._twins:
+            self._away[former_id] = self._twins.pop(former)
+        return former
 
     def _former_id(self, carried: OutboxMessage) -> Identity | None:
         """Return the id under which this message has left the queue, if it has."""

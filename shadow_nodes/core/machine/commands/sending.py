@@ -228,7 +228,7 @@ def accept(state: State, command: Accept, session: int, counter: int) -> int:
         if message_id != message.message_id:
             state.table.events.append((Fate.RENAMED, key, message.message_id, ""))
         last = message.number
-    dependencies.link(state, batch)
+    dependencies.link(state, batch, {parent for _, parent in command.waits} if type(command) is Undo else ())
     # The next restore needs a restored outbox's full name.
     if type(command) is not Undo and last > state.accepted.last.get(command.source, 0):
         state.accepted.take(command.source, last, now_ms)

@@ -8,6 +8,8 @@ Invariant: a task is BLOCKED exactly while it ``waits_for`` others. Only names w
 task, and managers refuse a batch with a cycle. Placeholders may form one, which the retention period ends.
 """
 
+from collections.abc import Container
+
 from msgspec.structs import replace
 
 from shadow_nodes.core.machine import log_versions
@@ -33,9 +35,10 @@ ROOM_KEYS = -(1 << 63)
 """Plus a task's key: the placeholder under which it waits for room in the outbox. All others are greater."""
 
 
-def link(state: State, batch: Batch) -> None:
+def link(state: State, batch: Batch, returning: Container[str] = ()) -> None:
+    """``returning`` has the ids of dependencies that an undo will bring back, so their failures do not count."""
     for task, options in batch:
-        failure = _wait_for_all(state, task, options)
+        failure = _wait_for_all(state, task, options, returning)
         if lacks_its_key(state, task, options):
             completion.fail(state, task, Action.DEAD_LETTER, Phase.DROPPED, "another task has its exclusive key")
         else:
@@ -49,7 +52,7 @@ def link_before_twin(state: State, batch: Batch, identity: tuple[int, int, int])
         batch.clear()
 
 
-def _wait_for_all(state: State, task: Task, options: TaskOptions) -> str:
+def _wait_for_all(state: State, task: Task, options: TaskOptions, returning: Container[str]) -> str:
     """Returns how one of its dependencies has failed already, if any has."""
     failure, ids = "", []
     for reference in options.after:
@@ -74,7 +77,7 @@ def _wait_for_all(state: State, task: Task, options: TaskOptions) -> str:
             _wait_for(state, task, placeholder(task.group_id, ids[-1]))
         elif bridge_loans.has_left(other):
             task.waits_for += (bridge_loans.KEY_OF_LEFT_TASK,)
-        elif not releases_dependents(other):
+        elif not releases_dependents(other) and ids[-1] not in returning:
             failure = f"dependency {reference}: {other.phase.text}"
     if state.version >= log_versions.RESUMED_WORKFLOWS:
         state.index.parents.put(task.key, Parents(tuple(ids)))

@@ -41,10 +41,10 @@ def by_table(move: Move, without: Consent, resume: Change, due_unix_ms: int | No
         due_ms, resumed = options.delay_until_unix_ms if due_unix_ms is None else due_unix_ms, resume(options)
         after = resumed.after if resumed.unmet_unix_ms else ()
         options = moves.carry(move, moves.as_of(options, due_ms, after, resumed.unmet_unix_ms), without)
-        if move is not Move.REDRIVE:
-            return options
         if Property.DEADLINE in without and options.unique_key.startswith(ANY_SHARD_KEY_PREFIX):
             options = replace(options, expires_unix_ms=LIFTED_UNIX_MS)
+        elif move is not Move.REDRIVE:
+            return options
         return replace(options, unmet_unix_ms=options.unmet_unix_ms or now_unix_ms)
 
     return change
