@@ -91,3 +91,18 @@ def test_a_replay_follows_only_messages_of_its_range_that_can_return(you, monkey
         queue.send(f"later {number}")
     you.run("move", queue, other)
     assert you.run("replay", queue, you.queue(), until_ms=until_ms)["done"] == 4
+
+
+@pytest.mark.parametrize("fifo", [False, True])
+def test_an_erasure_spares_what_a_dead_letter_needs_to_run(you, fifo):
+    queue, dead = you.with_dead_letters(fifo=fifo)
+    queue.send("ship", group="g", after=queue.send("charge", group="g", name="charge"))
+    queue.delete({"ReceiptHandle": f'fail:{queue.receive(1)[0]["ReceiptHandle"]}#{{"error": "no"}}'})
+    you.run("redrive", dead, name="charge")
+    assert you.work(queue) == [["charge"]]
+    you.service.admin("POST", "history/erase", queue=queue.name)
+    for _ in range(3):
+        you.service.wait(100)
+        assert not queue.receive()
+    you.run("redrive", dead)
+    assert you.work(queue) == [["ship"]]

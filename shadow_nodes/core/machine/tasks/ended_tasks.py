@@ -5,6 +5,7 @@ it can be redriven, and any status for as long as a task that depends on it may 
 its own, which is read only when an answer leaves the node.
 Since version 7, an erasure of the history hides the statuses at once, and removes them in steps. One that a task may
 still need keeps only its phase and result, which are that task's input, and goes soon after that task has ended.
+A dead letter may still run, so its own status stays too, without its texts.
 Invariant: each status has one timer. The ``readers`` of a task go before its status does.
 """
 
@@ -95,7 +96,10 @@ def _erase_one(state: State, since_ms: int, status: Status) -> bool:
     """Take one step, and return whether it was the last for now."""
     index, message_id = state.index, status.message_id
     awaits_undone = any(_may_run(state, one) for one in status.waits_for)  # Its return will have to know that.
-    if (reader := first_reader(state, message_id)) is None and not awaits_undone:
+    if state.settings.rules.status_ms and _redrivable_ms(state, status) > 0:
+        index.ended_timers.pop((since_ms, message_id))
+        _put(state, state.now_ms, without_texts(status))
+    elif (reader := first_reader(state, message_id)) is None and not awaits_undone:
         key = index.keys.get(message_id)  # It may have come back, with its name.
         _forget(state, since_ms, status, with_name=key is None or index.tasks[key].name != status.name)
     elif reader is None or _may_run(state, reader):
