@@ -134,18 +134,19 @@ class ProtectedQueues(HonouredSettings):
                 is_restricted = protection.has_deny(after) or planned.planned[follower].attributes != found.attributes
                 if is_restricted or follower != dead_letter_queue_name(source):
                     self._check_right(asker, "SetQueueAttributes", follower, instead="CreateQueue")
-        if before is None or stated - stored:
-            for name, record in planned.planned.items():
-                found = (before and after) if name == after.name else self.followers.queue(name)
-                if found and _history_s(record) < _history_s(found) and self.unix_ms > found.created_ms + NEW_QUEUE_MS:
-                    self._check_may_erase(asker, found)
+        guarded_s = 0 if before is None or stated - stored else _history_s(before)  # See history_guard.py.
+        for name, record in planned.planned.items():
+            found = (before and after) if name == after.name else self.followers.queue(name)
+            is_shorter = found is not None and _history_s(found) > max(guarded_s, _history_s(record))
+            if found and is_shorter and self.unix_ms > found.created_ms + NEW_QUEUE_MS:
+                self._check_may_erase(asker, found, after)
 
-    def _check_may_erase(self, asker: Asker, queue: QueueMetadata) -> None:
-        """Whoever may delete a queue could erase its history that way."""
-        try:
-            self._check_right(asker, "DeleteQueue", queue.name)
-        except AccessDeniedError:
-            self.access.check_may_shorten_history(asker[0], queue, asker[1])
+    def _check_may_erase(self, asker: Asker, queue: QueueMetadata, source: QueueMetadata) -> None:
+        """A worker that may delete NAME-dead may link it too, unless somebody has given it a period of its own."""
+        with suppress(AccessDeniedError):
+            if queue.name == dead_letter_queue_name(source.name) and HISTORY not in queue.attributes:
+                return self._check_right(asker, "DeleteQueue", queue.name)
+        return self.access.check_may_shorten_history(asker[0], queue, asker[1])
 
     def _check_right(self, asker: Asker, action: str, name: str, instead: str = "") -> None:
         queue = self.followers.queue(name)

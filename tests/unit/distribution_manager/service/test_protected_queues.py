@@ -284,6 +284,25 @@ async def test_following_gives_nobody_power_over_another_queue(cluster):
     await cluster.create("q", redrive("q-dead"), by=sender)
 
 
+async def test_a_key_that_may_delete_queues_shortens_no_history_through_a_link(cluster):
+    worker = key("w", ("*",))
+    await cluster.create("short", {"HistorySeconds": "0"})
+    for name in ("audit", "job-dead"):
+        await cluster.create(name)
+    await cluster.create("pay-dead", {"HistorySeconds": str(365 * 86_400)})
+    await cluster.create("pay", redrive("pay-dead"))
+    cluster.manager.now_ms += 2 * NEW_QUEUE_MS
+    for call in (
+        cluster.change("audit", {"ProtectLike": "short"}, by=worker),
+        cluster.create("mine", redrive("audit") | {"Declarations": "abc", "HistorySeconds": "0"}, by=worker),
+        cluster.change("pay", {"HistorySeconds": str(15 * 86_400)}, by=worker),
+    ):
+        with pytest.raises(AccessDeniedError, match="ShortenHistory"):
+            await call
+    await cluster.create("job", redrive("job-dead") | {"HistorySeconds": "0"}, by=worker)
+    assert cluster.get("job-dead", "HistorySeconds") == "0"
+
+
 async def test_a_worker_that_may_not_send_still_sets_its_attempts(cluster):
     await cluster.pair(deny("sqs:SendMessage"))
     await cluster.change("q", redrive("q-dead", 5), by=INTERN)
