@@ -316,3 +316,4 @@ def test_a_topic_outlives_a_restored_etcd_and_then_its_quorum(
         quick, stuck = delivered(clients, "later", "quick", "stuck")
         # A copy in transit may reach its queue before the recovery, which sends it again: docs/design/recovery.md.
         assert (quick, sorted(set(stuck)), stuck.count("d")) == ([*"abcd"], [*"abcd"], 1)
+        assert max(map(stuck.count, stuck)) <= 2
