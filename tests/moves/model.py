@@ -188,6 +188,11 @@ class Model:
     def has_succeeded(self, send):
         return any(one.send is send and one.end == "done" and not one.is_undone for one in self.stays)
 
+    def _is_later_copy(self, parent, child):
+        """Whether it has come behind the task, and another copy of its send has already succeeded."""
+        runs = (one for one in self.stays if one.send is parent.send and one.end == "done" and not one.is_undone)
+        return parent.row["number"] > child.row["number"] and any(one.copy is not parent.copy for one in runs)
+
     def _knows_success(self, stay, parent, until_s=math.inf):
         """Whether the parent has succeeded in a queue of this message, before the message left that queue.
 
@@ -275,7 +280,7 @@ class Model:
         here = {one.send: one for one in self.tasks(stay.queue)}
         for parent in stay.unmet if stay.owes("dependencies") else ():
             cause = here[parent].way if parent in here and here[parent].arrived_s > stay.arrived_s else way
-            is_met = parent not in here and self.has_succeeded(parent)
+            is_met = self.has_succeeded(parent) and (parent not in here or self._is_later_copy(here[parent], stay))
             require(is_met, "dependencies", cause, f"{stay} runs before {parent.body}")
         for other in self.rivals(send, stay.queue) if stay.owes("unique key") else ():
             is_free = (
