@@ -12,17 +12,20 @@ from threading import Event
 from typing import Final
 
 from shadowq.protocol.limits import MIB
-from shadowq.protocol.moves import NO_CONSENT, Consent, Move
+from shadowq.protocol.moves import NO_CONSENT, Consent, Move, Property, holds, refuse
 from shadowq_tools.bridge.process import run_threads
-from shadowq_tools.bridge.sqs.ends import End, EndError
+from shadowq_tools.bridge.sqs.ends import End, EndError, ThrottledError
 from shadowq_tools.bridge.sqs.memory_budget import Budget
 from shadowq_tools.bridge.sqs.route import Route, Rules
+from shadowq_tools.bridge.sqs.task_rules import stays_only_for_its_key
 
 POLL_S: Final = 1.0
 POLLERS: Final = 40
 """The queues share so many, but each has two at least, and no more than a bridge's route."""
 HELD_BYTES_MAX: Final = 256 * MIB
 """Of the messages of all queues together."""
+CHECKED_MESSAGES_MAX: Final = 1_000
+"""A ShadowQ that is low on memory lends no more at once."""
 
 
 @dataclass
@@ -50,6 +53,23 @@ class Drain:
             self._quiet_since_s = now_s
         self.is_finished = self._quiet_since_s is not None and now_s - self._quiet_since_s >= quiet_s
         self.is_empty = self.is_finished and not self.left
+
+
+def check_unique_keys(queue: End, visibility_s: int, without: Consent) -> None:
+    """Borrow the next messages of a ShadowQ, since the SQS API cannot browse. Raises ConsentError or EndError."""
+    if not holds(Move.MIGRATE, Property.UNIQUE_KEY, without):
+        return
+    count, receipts = min(queue.depth(), CHECKED_MESSAGES_MAX), list[str]()
+    try:
+        while len(receipts) < count and (messages := queue.receive(visibility_s, 1)):
+            receipts += (one.receipt for one in messages)
+            if keyed := next(filter(stays_only_for_its_key, messages), None):
+                reason = f"nothing was moved, since tasks of {queue.name}, such as {keyed.message_id}, would lose their"
+                refuse(Move.MIGRATE, Property.UNIQUE_KEY, without, f"{reason} unique keys")
+    except ThrottledError:
+        pass  # The route leaves such a task behind if it meets one later.
+    finally:
+        queue.change_visibility(receipts, 0)
 
 
 def drain(

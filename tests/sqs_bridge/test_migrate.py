@@ -115,6 +115,25 @@ def test_linked_tasks_stay_unharmed_and_the_others_move(shadowq: Server, tmp_pat
     assert old.bodies(3) == ["build", "asked", "deploy"]
 
 
+def test_unique_keys_need_consent_before_anything_moves(moto: Server, shadowq: Server, capsys) -> None:
+    first = shadowq.create("key-a")
+    keyed = shadowq.create("key-b", RedrivePolicy=shadowq.create("key-dead").redrive_policy(1))
+    first.send("plain")
+    first.send("asked", MessageAttributes=asks(reply_to="key-dead", unique_key="stays-anyway"))
+    keyed.send(*range(25))
+    keyed.send("once", MessageAttributes=asks(unique_key="key"))
+    assert main(command(shadowq, moto, "key-*")) == 0
+    assert "unless you add --without unique-key" in capsys.readouterr().out
+    assert main(command(shadowq, moto, "key-* --copy")) == 0
+    assert main(command(shadowq, moto, "key-* --move --quiet-period 1")) == 1
+    refusal = capsys.readouterr().err
+    assert "tasks of key-b" in refusal
+    assert "To migrate anyway, add --without unique-key" in refusal
+    assert (moto.queue("key-a").depth(), moto.queue("key-b").depth()) == (0, 0)
+    assert [one.attributes()["ApproximateNumberOfMessages"] for one in (first, keyed)] == ["2", "26"]
+    assert keyed.bodies(26) == [*map(str, range(25)), "once"]
+
+
 def test_allowed_regions_are_copied_or_left_out_by_name(moto: Server, shadowq: Server, tmp_path, capsys) -> None:
     shadowq.create("resident", AllowedRegions="dev", AllowedExports="audit").send("private")
     with closing(Server("shadowq", tmp_path / "new")) as server:

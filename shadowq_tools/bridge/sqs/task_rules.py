@@ -4,13 +4,13 @@ Model: a ShadowQ has applied the options of a task before it hands it out. In SQ
 a new id at its target, so whatever knows it by its old one would lose it.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import Final
 
 from msgspec.structs import replace
 
 from shadowq.protocol import moves
-from shadowq.protocol.moves import NO_CONSENT, Consent, Move, Property
+from shadowq.protocol.moves import NO_CONSENT, Consent, Move, Property, Rule
 from shadowq.protocol.receipt_handles import decode_handle
 from shadowq.protocol.task_options import FIELD_OF_ATTRIBUTE, PROGRESS, InvalidOptionError, options_of
 from shadowq.protocol.tasks import ANY_SHARD_KEY_PREFIX, NO_OPTIONS, Loan
@@ -27,20 +27,33 @@ LEFT_BEHIND: Final = {move: [one for one in FIELD_OF_ATTRIBUTE if not moves.carr
 
 
 def reason_to_stay(message: Message, move: Move = Move.BRIDGE, without: Consent = NO_CONSENT) -> str:
-    """Empty if its source can do without it. Celery's keys only guard the retries of their own send."""
+    """Empty if its source can do without it."""
+    for promise, reason in _needs(message):
+        if moves.TABLE[promise][move] is Rule.STAYS:
+            return reason
+        if moves.holds(move, promise, without):
+            return f"{reason} (to move it anyway, add --without {promise.value})"
+    return ""
+
+
+def stays_only_for_its_key(message: Message) -> bool:
+    return bool(reason_to_stay(message, Move.MIGRATE)) and not reason_to_stay(message, Move.MIGRATE, _KEY)
+
+
+def _needs(message: Message) -> Iterator[tuple[Property, str]]:
+    """Yield what only its source can give the task. Celery's keys only guard the retries of their own send."""
     if message.loan is Loan.AWAITED:
-        return "other tasks wait for it"
+        yield Property.DEPENDENCIES, "other tasks wait for it"
     if not _has_applied_options(message):
-        return ""
+        return
     if _text(message, REPLY_TO):
-        return f"its sender waits for a completion event ({REPLY_TO})"
+        yield Property.COMPLETION_EVENT, f"its sender waits for a completion event ({REPLY_TO})"
     if _text(message, AFTER) and not message.loan:
-        return f"its dependencies may have been moved, not run ({AFTER})"
+        yield Property.DEPENDENCIES, f"its dependencies may have been moved, not run ({AFTER})"
     if _text(message, AFTER) and _text(message, "function"):
-        return f"its function may need the results of its dependencies ({AFTER})"
-    key = _text(message, UNIQUE_KEY)
-    needs_key = key and not key.startswith(ANY_SHARD_KEY_PREFIX) and moves.holds(move, Property.UNIQUE_KEY, without)
-    return "it would lose its unique key (to move it anyway, add --without unique-key)" if needs_key else ""
+        yield Property.DEPENDENCIES, f"its function may need the results of its dependencies ({AFTER})"
+    if (key := _text(message, UNIQUE_KEY)) and not key.startswith(ANY_SHARD_KEY_PREFIX):
+        yield Property.UNIQUE_KEY, "it would lose its unique key"
 
 
 def for_target(move: Move, message: Message, unix_ms: float) -> Message:

@@ -34,7 +34,8 @@ FIFO queues keep their order in either of two ways:
   Consumers first: switch them all, rerun this with --move, and pause the producers until it lets them switch."""
 TASKS_ADVICE: Final = """\
 Tasks: --move leaves those that have shadowq.reply-to or unfinished dependencies, and those that others wait for.
-  Keep a consumer at the old queues for them. Moved tasks get new ids and attempts, and hold no unique keys."""
+  Keep a consumer at the old queues for them. Moved tasks get new ids and attempts.
+  --move refuses tasks with a unique key, such as Django's, unless you add --without unique-key."""
 SQS_ADVICE: Final = """\
 Lambda functions and EventBridge pipes read only SQS, and a queue does not show them: look for them with
   aws lambda list-event-source-mappings and aws pipes list-pipes. They need shadowq bridge.
@@ -109,7 +110,7 @@ def _plan_text(rows: list[dict[str, Any]], advice: str, *, copied: bool) -> str:
 
 
 def _drain(options: argparse.Namespace, moves: list[Move]) -> int:
-    from shadowq_tools.migration.draining import drain  # noqa: PLC0415 - slow to import
+    from shadowq_tools.migration.draining import check_unique_keys, drain  # noqa: PLC0415 - slow to import
 
     moving, queues = options.step == "move", list[tuple[End, End | None]]()
     if moving and len(moves) > MOVED_QUEUES_MAX:
@@ -132,12 +133,13 @@ def _drain(options: argparse.Namespace, moves: list[Move]) -> int:
             queues.append((move.old.queue, None))
         elif moving or move.name not in unread:
             queues.append((move.old.queue, move.new.queue if moving else None))
+    without = frozenset(one for one in Property if one.value in options.without)
+    for old, new in queues:
+        if new and moves[0].old.queue_id:
+            check_unique_keys(old, options.visibility_timeout, without)
     log_to_stderr("INFO", LOG_LINES_PER_SECOND, as_text=True)
     with ProgressBar() as bar:
-        show, without = (
-            _Progress(bar, moving=moving).show,
-            frozenset(one for one in Property if one.value in options.without),
-        )
+        show = _Progress(bar, moving=moving).show
         drains = drain(queues, options.visibility_timeout, options.quiet_period, show, without)
     if busy := [one.queue.name for one in drains if not one.is_finished]:
         return fail(f"{len(busy)} old queues, such as {busy[0]}, may not be empty: {options.goes_on}")

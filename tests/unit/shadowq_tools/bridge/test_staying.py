@@ -170,6 +170,15 @@ def test_a_task_with_a_unique_key_leaves_only_with_consent(move: Move) -> None:
     assert not task_rules.reason_to_stay(task({"shadowq.unique-key": "k"}, Loan.NONE, "of SQS"), move)
 
 
+def test_a_bridge_leaves_a_task_with_a_unique_key_and_logs_the_consent(world: World, caplog) -> None:
+    keyed, receive = task({"shadowq.unique-key": "k"}), world.receive
+    world.receive = lambda *given: [keyed if one.body == "3" else one for one in receive(*given)]
+    world.now_s = 301
+    world.run()
+    assert (len(world.arrived), list(world.visible_s)) == (29, ["3"])
+    assert "unique key (to move it anyway, add --without unique-key)" in caplog.text
+
+
 def test_progress_replaces_the_first_progress() -> None:
     moved = task_rules.for_target(
         Move.MIGRATE, task({"shadowq.first-progress": "0", "shadowq.progress": "7"}), NOW_UNIX_MS
