@@ -156,7 +156,8 @@ class MessageBrowser:
         if move and cursor == Cursor():
             is_partial = job.wanted != Wanted(Filter(group_id=job.wanted.filter.group_id))
             checks = MoveChecks(move, queue, job.target, job.without, partial(self._all, queue, job), is_partial)
-            await checks.run(list((await self._queues.summarize_all(queue)).values()), self._driver.core.env.version)
+            summaries = list((await self._queues.summarize_all(queue)).values())
+            await checks.run(summaries, self._driver.core.env.version, self._queues.unix_ms)
         if not cursor.ends and (job.ends or not job.dry_run):
             return replace(step, cursor=Cursor(ends=job.ends or await self._ends(queue, seqs)))
         until_s = time.monotonic() + STEP_SECONDS

@@ -17,7 +17,7 @@ from shadowq.protocol.commands import Summary
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.moves import Consent, ConsentError, Move, Property
 from shadowq.protocol.task_options import STATUS_RETENTION
-from shadowq.protocol.tasks import NO_OPTIONS, Phase
+from shadowq.protocol.tasks import ANY_SHARD_KEY_PREFIX, EXCLUSIVE_KEY_PREFIX, NO_OPTIONS, Phase
 
 CHECK_SECONDS_MAX = 12.0
 """Clients wait for 20 seconds."""
@@ -54,7 +54,7 @@ class MoveChecks:
     is_partial: bool
     _chosen: set[tuple[int, int]] | None = None
 
-    async def run(self, summaries: list[Summary], version: int) -> None:
+    async def run(self, summaries: list[Summary], version: int, now_unix_ms: int) -> None:
         """Raises ConsentError."""
         has_delayed = any(one.delayed for one in summaries)
         has_blocked = has_delayed and STATUS_RETENTION in self.queue.attributes
@@ -72,7 +72,7 @@ class MoveChecks:
                     checks_links = False
                 if is_old or (lacks_statuses and (has_blocked or any(one.dead_letters for one in summaries))):
                     async for one in self.scan(None, True):
-                        self._check_options(one, is_old=is_old)
+                        self._check_options(one, now_unix_ms, is_old=is_old)
         except TimeoutError:
             too_long = f"Queue {self.queue.name} is too long to check in time"
             reason = f"{too_long} whether this would split a group. {_WHOLE}"
@@ -82,7 +82,8 @@ class MoveChecks:
                 check_statuses(self.move, self.target, self.without)
             if is_old and has_delayed:
                 raise ConsentError(f"{too_long}, and messages could lose their delay {_UPGRADE}") from None
-            self._refuse(Property.DEADLINE, f"{too_long}, and tasks could lose their deadline {_UPGRADE}" * is_old)
+            for promise, lost in (Property.DEADLINE, "deadline"), (Property.UNIQUE_KEY, "unique key"):
+                self._refuse(promise, f"{too_long}, and tasks could lose their {lost} {_UPGRADE}" * is_old)
 
     def _is_guarded(self, promise: Property) -> bool:
         return promise in moves.guarded(self.move) and promise not in self.without
@@ -123,13 +124,18 @@ class MoveChecks:
                 reason = f"This would separate the task {child} from {parent}, which it waits for. {remedy}"
                 self._refuse(Property.DEPENDENCIES, reason)
 
-    def _check_options(self, found: Found, *, is_old: bool) -> None:
+    def _check_options(self, found: Found, now_unix_ms: int, *, is_old: bool) -> None:
         options, is_blocked = found.message.content.task or NO_OPTIONS, found.phase is Phase.BLOCKED
         if self.target is not None and options.after and (is_blocked or options.unmet_unix_ms):
             check_statuses(self.move, self.target, self.without)
-        if not is_old or found.phase is Phase.IN_FLIGHT:
+        if not is_old:
             return
         if found.phase is Phase.DELAYED:
             raise ConsentError(f"Delayed messages would lose their delay {_UPGRADE}. --state waiting skips them")
+        if found.message.source and options.delay_until_unix_ms > now_unix_ms and not options.unmet_unix_ms:
+            raise ConsentError(f"Dead letters that are not due yet would lose their delay {_UPGRADE}")
         self._refuse(Property.DEPENDENCIES, f"A workflow could be torn apart {_UPGRADE}" * is_blocked)
         self._refuse(Property.DEADLINE, f"Tasks would lose their deadline {_UPGRADE}" * bool(options.expires_unix_ms))
+        # Version 6 keeps an exclusive key, and Celery's keys only guard the retries of their own send.
+        if options.unique_key and not options.unique_key.startswith((EXCLUSIVE_KEY_PREFIX, ANY_SHARD_KEY_PREFIX)):
+            self._refuse(Property.UNIQUE_KEY, f"Tasks would lose their unique key {_UPGRADE}")

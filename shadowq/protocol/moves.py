@@ -83,7 +83,7 @@ TABLE: Final = {
     Property.DEPENDENCIES:     _row(GUARD, GUARD, GUARD, GUARD, GUARD,  KEPT,  KEPT,  KEPT,   STAYS, STAYS),
     Property.DUE_TIME:         _row(KEPT,  KEPT,  KEPT,  KEPT,  KEPT,   KEPT,  NEW,   KEPT,   STAYS, STAYS),
     Property.DEADLINE:         _row(GUARD, GUARD, GUARD, GUARD, GUARD,  KEPT,  KEPT,  KEPT,   KEPT,  KEPT),
-    Property.UNIQUE_KEY:       _row(GUARD, KEPT,  KEPT,  KEPT,  KEPT,   KEPT,  KEPT,  KEPT,   GUARD, GUARD),
+    Property.UNIQUE_KEY:       _row(GUARD, KEPT,  KEPT,  GUARD, GUARD,  KEPT,  KEPT,  KEPT,   GUARD, GUARD),
     Property.NAME:             _row(KEPT,  KEPT,  KEPT,  KEPT,  KEPT,   KEPT,  KEPT,  KEPT,   KEPT,  KEPT),
     Property.COMPLETION_EVENT: _row(KEPT,  ENDS,  ENDS,  KEPT,  KEPT,   KEPT,  KEPT,  KEPT,   STAYS, STAYS),
     Property.OUTCOME:          _row(NEW,   NEW,   NEW,   NEW,   NEW,    KEPT,  NEW,   KEPT,   NEW,   NEW),

@@ -251,31 +251,77 @@ def test_a_check_that_takes_too_long_refuses_only_what_may_break(you, monkeypatc
     assert (you.run("move", source, target)["done"], you.work(target)) == (2, [["charge"], ["ship"]])
 
 
+@pytest.fixture
+def upgrading(monkeypatch):
+    monkeypatch.setattr("tests.moves.service.NEWEST", 6)
+    with virtual_world(0) as loop, Service(loop, small=False) as service:
+        yield Operator(service)
+
+
 @pytest.mark.parametrize(("option", "lost"), [("delay_seconds", "delay"), ("expires_at", "deadline")])
-def test_before_the_upgrade_a_move_refuses_what_it_cannot_check_in_time(monkeypatch, option, lost):
-    monkeypatch.setattr("tests.moves.service.NEWEST", 6)
+def test_before_the_upgrade_a_move_refuses_what_it_cannot_check_in_time(upgrading, monkeypatch, option, lost):
     monkeypatch.setattr(move_checks, "CHECK_SECONDS_MAX", 0)
-    with virtual_world(0) as loop, Service(loop, small=False) as service:
-        you = Operator(service)
-        source, target = you.queue(), you.queue()
-        source.send("task", **{option: HOUR_S + int(service.now()) * (option == "expires_at")})
-        with pytest.raises(RefusedError, match=f"lose their {lost} until you run shadowq upgrade --finish"):
-            you.run("move", source, target)
+    you = upgrading
+    source, target = you.queue(), you.queue()
+    source.send("task", **{option: HOUR_S + int(you.service.now()) * (option == "expires_at")})
+    with pytest.raises(RefusedError, match=f"lose their {lost} until you run shadowq upgrade --finish"):
+        you.run("move", source, target)
 
 
-def test_before_the_upgrade_a_move_refuses_what_it_would_lose(monkeypatch):
-    monkeypatch.setattr("tests.moves.service.NEWEST", 6)
-    with virtual_world(0) as loop, Service(loop, small=False) as service:
-        you = Operator(service)
-        source, target = you.queue(), you.queue()
-        source.send("later", name="later", delay_seconds=HOUR_S)
-        source.send("offer", name="offer", expires_at=int(service.now()) + HOUR_S)
-        source.send("step", name="step", after="later")
-        for name in "later", "offer", "step":
-            with pytest.raises(RefusedError, match=r"shadowq upgrade --finish|would separate"):
-                you.run("move", source, target, name=name)
-        assert you.run("move", source, target, name="offer", without="deadline")["done"] == 1
-        assert (you.run("copy", source, target)["done"], you.work(target)) == (2, [["offer"]])
+def test_before_the_upgrade_a_move_refuses_what_it_would_lose(upgrading):
+    you = upgrading
+    source, target = you.queue(), you.queue()
+    source.send("later", name="later", delay_seconds=HOUR_S)
+    source.send("offer", name="offer", expires_at=int(you.service.now()) + HOUR_S)
+    source.send("step", name="step", after="later")
+    for name in "later", "offer", "step":
+        with pytest.raises(RefusedError, match=r"shadowq upgrade --finish|would separate"):
+            you.run("move", source, target, name=name)
+    assert you.run("move", source, target, name="offer", without="deadline")["done"] == 1
+    assert (you.run("copy", source, target)["done"], you.work(target)) == (2, [["offer"]])
+
+
+@pytest.mark.parametrize("verb", ["copy", "move", "redrive"])
+@pytest.mark.parametrize("key", ["k", "shadowq.exclusive:k"])
+def test_before_the_upgrade_a_unique_key_holds_or_needs_consent(upgrading, verb, key):
+    you = upgrading
+    (queue, dead), target = you.with_dead_letters(), None if verb == "redrive" else you.queue()
+    queue.send("once", unique_key=key)
+    if verb == "redrive":
+        you.work(queue, fails=True)
+    source, is_lost = dead if verb == "redrive" else queue, key == "k" and verb != "copy"
+    if is_lost:
+        with pytest.raises(RefusedError, match=f"upgrade --finish. To {verb} anyway, add --without unique-key"):
+            you.run(verb, source, target)
+    assert you.run(verb, source, target, without="unique-key" if is_lost else None)["done"] == 1
+    (target or queue).send("twice", unique_key=key)
+    assert you.work(target or queue) == [["once", *["twice"] * is_lost]]
+
+
+def test_before_the_upgrade_celerys_key_needs_no_consent(upgrading):
+    source = upgrading.queue()
+    source.send("task", unique_key="shadowq.any-shard:1")
+    assert upgrading.run("move", source, upgrading.queue())["done"] == 1
+
+
+def test_before_the_upgrade_a_long_queue_needs_consent_for_its_keys(upgrading, monkeypatch):
+    monkeypatch.setattr(move_checks, "CHECK_SECONDS_MAX", 0)
+    source, target = upgrading.queue(), upgrading.queue()
+    source.send("once", unique_key="k")
+    with pytest.raises(RefusedError, match=r"too long.* --without unique-key"):
+        upgrading.run("move", source, target, without="deadline")
+    assert upgrading.run("move", source, target, without="deadline,unique-key")["done"] == 1
+
+
+def test_before_the_upgrade_an_evicted_task_is_not_redriven_early(upgrading):
+    queue, dead = upgrading.with_dead_letters(MaxMessagesPerShard=10, OnFull="dead-letter")
+    for _ in range(11):
+        queue.send("later", delay_until=int(upgrading.service.now()) + HOUR_S)
+    with pytest.raises(RefusedError, match="lose their delay until you run shadowq upgrade --finish"):
+        upgrading.run("redrive", dead)
+    upgrading.service.wait(HOUR_S)
+    upgrading.work(queue)
+    assert (upgrading.run("redrive", dead)["done"], upgrading.work(queue)) == (1, [["later"]])
 
 
 def celery_task(name, expires_s):
