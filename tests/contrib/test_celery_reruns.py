@@ -123,6 +123,27 @@ def test_a_chord_waits_for_the_tasks_that_run_again_and_sends_its_body_once_more
     assert app.backend.is_outdated(Context(properties=body))
 
 
+def test_under_a_slow_undo_only_the_last_body_has_an_outcome(dev, app):
+    def run_again(task_id):
+        request = request_of(app, task_id)
+        request.properties = {RUN: 7}
+        app.backend.reopen_chord(request)
+        app.backend.mark_as_done(task_id, task_id, request)
+
+    begin_chord(app, *"ab")
+    end_task(app, "a")
+    end_task(app, "b")
+    run_again("a")
+    run_again("b")
+    assert bodies_sent(dev) == [["A", "B"], ["a", "B"], ["a", "b"]]
+    _, mixed, last = (Context(properties=json.loads(one["Body"])["properties"]) for one in dev.messages("celery"))
+    app.backend.mark_as_done("body", "of a and B", mixed)
+    assert app.backend.get_state("body") == "PENDING"
+    app.backend.mark_as_failure("body", KeyError(), request=last)
+    app.backend.mark_as_done("body", "of a and B", mixed)
+    assert app.backend.get_state("body") == "FAILURE"
+
+
 def test_what_celery_sends_again_does_not_come_back_by_itself():
     def task(task_id, follows="", group=None):
         headers = {"task": "t", "id": task_id, "group": group}

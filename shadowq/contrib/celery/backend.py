@@ -99,7 +99,12 @@ class Backend(KeyValueStoreBackend):
     def _store_result(
         self, task_id: str, result: Any, state: str, traceback: str | None = None, request: Any = None, **_: Any
     ) -> Any:
-        """As in Celery, a success stays. But a later run replaces it, since two runs may overlap."""
+        """As in Celery, a success stays. But a later run replaces it, since two runs may overlap.
+
+        An outdated body has seen old results of its chord, so its outcome must not stand for that of the next one.
+        """
+        if self.is_outdated(request):
+            return result
         entry, run = self._get_task_meta_for(task_id), run_of(request)
         if entry["status"] != states.SUCCESS or entry.get(RUN, 0) < run:
             meta = self._get_result_meta(result=result, state=state, traceback=traceback, request=request)
@@ -158,7 +163,7 @@ class Backend(KeyValueStoreBackend):
 
     def is_outdated(self, request: Any) -> bool:
         """Return whether this is the body of a chord whose tasks now run again, and will send another."""
-        run_id, round_id = request.properties.get(ROUND) or ("", "")
+        run_id, round_id = (getattr(request, "properties", None) or {}).get(ROUND) or ("", "")
         return bool(run_id) and Run(self._store, run_id).round() not in ("", round_id)
 
     def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:

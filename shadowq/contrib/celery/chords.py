@@ -5,7 +5,8 @@ store is linearizable, so the last one sees them all. Of those that do, one clai
 worker dies, the task is delivered again, and still has the claim. A chord that is applied again is a new *run*.
 A failed task may be redriven, so its success replaces its part, and failing the body is a claim of its own.
 An operator may run a task again (reruns.py). That removes its part and begins a new *round*, which has claims of its
-own. A body of an earlier round is outdated, so the tasks of one undo usually lead to one run of the body.
+own. A body of an earlier round is outdated: it stores no outcome. No worker knows whether more tasks will come back,
+so a body that begins between two of them is followed by another.
 Invariant: every step may be repeated.
 """
 
