@@ -6,6 +6,7 @@ from datetime import UTC, datetime
 import pytest
 
 from distribution_manager.service import browser, move_checks
+from shadowq.contrib.django.records import Call
 from tests.moves.service import REGION, RefusedError, Service
 from tests.moves.virtual_time import virtual_world
 from tests.tasks.client import Queue, bodies
@@ -378,3 +379,31 @@ def test_an_erasure_reaches_the_automatic_dead_letter_queue_and_names_the_other_
         assert ("payroll" not in str(log)) is is_erased
         wanted = ([dead.name], [results.name]) if is_erased else ([], [its_own.name])
         assert (answer["also_erased"], answer["not_erased"]) == wanted
+
+
+@pytest.mark.parametrize("ending", ["erasure", "retention"])
+@pytest.mark.parametrize("fails", [False, True])
+def test_without_history_djangos_arguments_last_as_long_as_their_status(you, ending, fails):
+    queue, _ = you.with_dead_letters(HistorySeconds=0)
+    call = Call("id", "pay", ["payroll"], {}, "default", 0, None, 0)
+    queue.send(call.body(), name="task", first_progress=call.progress())
+    you.work(queue, fails=fails)
+    assert "payroll" in queue.status("task")["progress"]
+    if ending == "erasure":
+        you.service.admin("POST", "history/erase", queue=queue.name)
+    else:
+        you.service.wait(24 * HOUR_S * (14 if fails else 1) + 60)
+    assert queue.status("task")["state"] == "unknown"
+
+
+def test_an_inherited_history_takes_the_bodies_that_have_left_but_no_dead_letter(you):
+    queue, dead = you.with_dead_letters()
+    for body in "handled", "waiting":
+        queue.send(body, priority=1)
+    you.work(queue, fails=True)
+    dead.delete(*dead.receive(1))
+    you.service.admin("POST", "history", queue=queue.name, seconds=0)
+    dead.set(ProtectLike=queue.name)
+    you.service.wait(1)
+    assert "handled" not in str(you.service.admin("GET", "log", queue=dead.name, bodies=1, partial=1))
+    assert (you.run("redrive", dead)["done"], you.work(queue)) == (1, [["waiting"]])
