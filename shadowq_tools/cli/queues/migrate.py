@@ -134,9 +134,8 @@ def _drain(options: argparse.Namespace, moves: list[Move]) -> int:
         elif moving or move.name not in unread:
             queues.append((move.old.queue, move.new.queue if moving else None))
     without = frozenset(one for one in Property if one.value in options.without)
-    for old, new in queues:
-        if new and moves[0].old.queue_id:
-            check_unique_keys(old, options.visibility_timeout, without)
+    for source in (old for old, new in queues if new and moves[0].old.queue_id):
+        check_unique_keys(source, options.visibility_timeout, without)
     log_to_stderr("INFO", LOG_LINES_PER_SECOND, as_text=True)
     with ProgressBar() as bar:
         show = _Progress(bar, moving=moving).show
