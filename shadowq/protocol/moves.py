@@ -1,8 +1,9 @@
 """What each kind of move does to each property of a message. docs/reference/moves.md is generated from this table.
 
 Model: a mover first works out how the message stands (``as_of``), and then lets the table decide what goes along
-(``carry``). Where a guarded property cannot hold, it calls ``refuse`` before it changes anything. So the table decides
-the OPTIONS, and what ``--without`` takes. Its other cells only describe what each mover's own code does.
+(``carry``). Where a guarded property cannot hold, it calls ``refuse`` before it changes anything. The table also
+decides which tasks stay, and what ``--without`` takes. Where a mover has no choice to make, as with a group, a test
+compares what it does with the cell (tests/tasks/test_table_of_moves.py).
 Invariants: each property has a rule for each move, and each task option belongs to a property. The state machine
 applies this table too, so a change of its rules for dead letters, redrives or moves needs a new version (versions.py).
 """

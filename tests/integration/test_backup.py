@@ -24,6 +24,7 @@ from shadow_nodes.core.machine.tasks.timers import WORK_PER_ENTRY
 from shadowq.admin import routes
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.protocol.commands import Accept, Settle, decode_entry
+from shadowq.protocol.moves import Move, Property, guarded, holds
 from shadowq.telemetry.logs import time_text
 from shadowq_tools.backup import shard_copier
 from shadowq_tools.backup.create import read_catalog
@@ -480,19 +481,41 @@ def test_a_restored_task_keeps_what_its_send_has_promised(queues: Queues, place:
         return json.loads(found["Attributes"][f"Status.{task}"])
 
     queues.create("q", StatusRetentionSeconds="600")
-    charge = send("q", "charge", unique_key="17")
+    queues.create("events")
+    queues.create("q.fifo", FifoQueue="true", ContentBasedDeduplication="true")
+    for body in "abc":
+        queues.call("send_message", "q.fifo", MessageBody=body, MessageGroupId="g")
+    done = send("q", "done", name="done")
+    queues.call("delete_message", "q", ReceiptHandle=queues.receive("q")[0]["ReceiptHandle"])
+    charge = send("q", "charge", unique_key="17", reply_to="events")
     send("q", "ship", after=charge)
     send("q", "urgent", priority="5")
-    send("q", "reminder", name="reminder", delay_seconds="86400")
+    reminder = send("q", "reminder", name="reminder", delay_seconds="86400")
+    send("q", "offer", name="offer", after=reminder, expires_at=str(deadline_s := int(time.time()) + 10))
     harmful = send("q", "harmful")
     shadowq("messages", "delete", "q", "--id", harmful, "--yes", *place.cluster)
     place.backup("create")
-    assert place.restore("--as", "old")["queues"] == {"old": 4}
-    assert (send("old", "again", unique_key="17"), status("old", harmful)["state"]) == (charge, "cancelled")
-    assert status("old", "reminder") == status("q", "reminder")
-    urgent, first = queues.receive("old")
-    queues.call("delete_message", "old", ReceiptHandle=first["ReceiptHandle"])
-    assert [urgent["Body"], first["Body"], *queues.bodies("old")] == ["urgent", "charge", "ship"]
+    restored = place.restore("--suffix=-2")["queues"]
+    assert (restored["q-2.fifo"], restored["events-2"]) == (3, 0)
+    again = send("q-2", "again", unique_key="17")
+    time.sleep(max(0, deadline_s + 1 - time.time()))
+    ready = {one["Body"]: one["ReceiptHandle"] for one in queues.receive("q-2")}
+    queues.call("delete_message", "q-2", ReceiptHandle=ready["charge"])
+    fifo = queues.call("receive_message", "q-2.fifo", MaxNumberOfMessages=10, AttributeNames=["All"])["Messages"]
+    kept = {
+        Property.GROUP: {one["Attributes"]["MessageGroupId"] for one in fifo} == {"g"},
+        Property.PRIORITY: next(iter(ready)) == "urgent",
+        Property.CANCELLATION: status("q-2", harmful)["state"] == "cancelled" and "harmful" not in ready,
+        Property.ORDER: [one["Body"] for one in fifo] == list("abc"),
+        Property.DEPENDENCIES: "ship" not in ready and queues.bodies("q-2") == ["ship"],
+        Property.DUE_TIME: status("q-2", reminder) == status("q", reminder) and "reminder" not in ready,
+        Property.DEADLINE: status("q-2", "offer").get("reason") == "deadline",
+        Property.UNIQUE_KEY: again == charge,
+        Property.NAME: status("q-2", "reminder").get("messageId") == reminder,
+        Property.COMPLETION_EVENT: charge in until(lambda: queues.bodies("events") + queues.bodies("events-2"))[0],
+        Property.OUTCOME: status("q-2", done) == status("q", done),
+    }
+    assert kept == {one: holds(Move.RESTORE, one) for one in Property if one not in guarded(Move.RESTORE)}
 
 
 def test_a_point_in_time_has_the_messages_and_attributes_of_then(queues: Queues, place: Place) -> None:

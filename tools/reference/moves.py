@@ -14,7 +14,8 @@ A message **stays** in its source while it needs that property. A **new** proper
 - Move FIFO groups and workflows whole. Workflows need `StatusRetentionSeconds` at the target.
 - Replayed, copied, moved and redriven messages join their group's end.
 - A task whose unique key is taken waits for its holder.
-- A restore keeps the state of its time."""
+- A restore keeps the state of its time.
+- A bridge to Kafka takes every task that is due."""
 
 
 def pages() -> dict[str, str]:
