@@ -42,7 +42,7 @@ from shadowq.protocol.damage import WITHHELD_MS, is_lost
 from shadowq.protocol.history import PURGE_JOB
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX, MIB
-from shadowq.protocol.moves import NO_CONSENT, Consent, Move
+from shadowq.protocol.moves import NO_CONSENT, Consent, Move, Property
 from shadowq.protocol.task_options import STATUS_RETENTION
 from shadowq.protocol.tasks import NO_OPTIONS, Phase, failures_bytes
 
@@ -156,7 +156,9 @@ class MessageBrowser:
             await self._check_regions(move, queue, job)
         if move and cursor == Cursor():
             is_partial = job.wanted != Wanted(Filter(group_id=job.wanted.filter.group_id))
-            checks = MoveChecks(move, queue, job.target, job.without, partial(self._all, queue, job), is_partial)
+            scan = partial(self._all, queue, job)
+            describe = partial(self._queues.describe_many, principal=INTERNAL, brief=True)
+            checks = MoveChecks(move, queue, job.target, job.without, scan, describe, is_partial)
             summaries = list((await self._queues.summarize_all(queue)).values())
             await checks.run(summaries, self._driver.core.env.version, self._queues.unix_ms)
         if not cursor.ends and (job.ends or not job.dry_run):
@@ -286,6 +288,8 @@ class MessageBrowser:
             due_ms = options.delay_until_unix_ms
         elif found.phase is Phase.BLOCKED and options.after and self._driver.core.env.version < versions.WHOLE_MOVES:
             after = after or (message_id(*message.message_id),)  # A node of release 0.6 does not tell them.
+        if not moves.holds(Move.COPY, Property.DEADLINE, without):
+            content = reruns.without_missed_deadline(content, now_ms)
         if content.task is not None or due_ms:
             options = moves.as_of(options, due_ms, after, now_ms if after else 0)
             content = replace(content, task=moves.carry(Move.COPY, options, without))

@@ -6,8 +6,8 @@ Invariant: a part of a group or workflow moves only if the scans have ended in t
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import dataclass, field
 
 from distribution_manager.core.etcd.records import QueueMetadata
 from distribution_manager.core.queue_config.regions import why_leaves_regions
@@ -17,7 +17,7 @@ from shadowq.protocol.commands import Summary
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.moves import Consent, ConsentError, Move, Property
 from shadowq.protocol.task_options import STATUS_RETENTION
-from shadowq.protocol.tasks import ANY_SHARD_KEY_PREFIX, EXCLUSIVE_KEY_PREFIX, NO_OPTIONS, Phase
+from shadowq.protocol.tasks import ANY_SHARD_KEY_PREFIX, EXCLUSIVE_KEY_PREFIX, NO_OPTIONS, Phase, Status
 
 CHECK_SECONDS_MAX = 12.0
 """Clients wait for 20 seconds."""
@@ -26,6 +26,8 @@ _WHOLE = "Select whole groups, with --group or --all"
 
 Scan = Callable[[Filter | None, bool], AsyncIterator[Found]]
 """It yields the matches of a filter, or of the act for None, with their contents if the second argument is true."""
+Describe = Callable[[QueueMetadata, list[tuple[str, str]]], Awaitable[list[Status | None]]]
+"""It returns a queue's status of each (id or name, group)."""
 
 
 def check_regions(move: Move, source: QueueMetadata, target: QueueMetadata, without: Consent) -> None:
@@ -51,8 +53,12 @@ class MoveChecks:
     target: QueueMetadata | None
     without: Consent
     scan: Scan
+    describe: Describe
     is_partial: bool
     _chosen: set[tuple[int, int]] | None = None
+    _going: set[str] = field(default_factory=set)
+    _awaited: dict[tuple[str, str], str] = field(default_factory=dict)
+    """By (id or name, group) of a dependency, this has a dead letter that would wait for it at the target."""
 
     async def run(self, summaries: list[Summary], version: int, now_unix_ms: int) -> None:
         """Raises ConsentError."""
@@ -61,6 +67,7 @@ class MoveChecks:
         checks_order = self.queue.fifo and self.is_partial and self._is_guarded(Property.ORDER)
         checks_links = self.target is not None and has_blocked and self._is_guarded(Property.DEPENDENCIES)
         lacks_statuses = self.target is not None and STATUS_RETENTION not in self.target.attributes
+        has_dead_letters = self.target is not None and any(one.dead_letters for one in summaries)
         is_old = version < versions.WHOLE_MOVES and self.move is not Move.COPY
         try:
             async with asyncio.timeout(CHECK_SECONDS_MAX):
@@ -70,14 +77,16 @@ class MoveChecks:
                 if checks_links:
                     await self._check_links()
                     checks_links = False
-                if is_old or (lacks_statuses and (has_blocked or any(one.dead_letters for one in summaries))):
+                if is_old or has_dead_letters or (lacks_statuses and has_blocked):
                     async for one in self.scan(None, True):
                         self._check_options(one, now_unix_ms, is_old=is_old)
+                        self._note_workflow(one, now_unix_ms)
+                    await self._check_awaited()
         except TimeoutError:
             too_long = f"Queue {self.queue.name} is too long to check in time"
             reason = f"{too_long} whether this would split a group. {_WHOLE}"
             self._refuse(Property.ORDER, reason * checks_order)
-            self._refuse(Property.DEPENDENCIES, reason * (checks_links and self.is_partial))
+            self._refuse(Property.DEPENDENCIES, reason * ((checks_links or bool(self._awaited)) and self.is_partial))
             if self.target is not None and has_blocked:
                 check_statuses(self.move, self.target, self.without)
             if is_old and has_delayed:
@@ -123,6 +132,24 @@ class MoveChecks:
                 remedy = f"That dependency is in flight: pause {self.queue.name}, and let it end" if runs else _WHOLE
                 reason = f"This would separate the task {child} from {parent}, which it waits for. {remedy}"
                 self._refuse(Property.DEPENDENCIES, reason)
+
+    def _note_workflow(self, found: Found, now_unix_ms: int) -> None:
+        message, options = found.message, found.message.content.task or NO_OPTIONS
+        if self.target is None or moves.is_too_late(self.move, message.content, now_unix_ms, self.without):
+            return
+        self._going.update((task_id := message_id(*message.message_id), options.name))
+        if options.unmet_unix_ms and message.source not in ("", self.target.name):
+            self._awaited |= {(parent, message.content.group_id): task_id for parent in options.after}
+
+    async def _check_awaited(self) -> None:
+        """A dead letter would fail at the target, or wait in vain, unless its dependency goes along or is there."""
+        absent = [one for one in self._awaited if one[0] not in self._going]
+        if self.target is None or not absent or not self._is_guarded(Property.DEPENDENCIES):
+            return
+        for reference, status in zip(absent, await self.describe(self.target, absent), strict=True):
+            if status is None or status.phase > Phase.DONE:
+                reason = f"The task {self._awaited[reference]} waits for {reference[0]}, which would not go along"
+                self._refuse(Property.DEPENDENCIES, f"{reason}, and is not in {self.target.name}")
 
     def _check_options(self, found: Found, now_unix_ms: int, *, is_old: bool) -> None:
         options, is_blocked = found.message.content.task or NO_OPTIONS, found.phase is Phase.BLOCKED

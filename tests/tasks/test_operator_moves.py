@@ -393,7 +393,9 @@ def test_without_history_djangos_arguments_last_as_long_as_their_status(you, end
         you.service.admin("POST", "history/erase", queue=queue.name)
     else:
         you.service.wait(24 * HOUR_S * (14 if fails else 1) + 60)
-    assert queue.status("task")["state"] == "unknown"
+    status = queue.status("task")
+    assert status["state"] == ("dead-lettered" if fails and ending == "erasure" else "unknown")
+    assert "payroll" not in str(status)
 
 
 def test_an_inherited_history_takes_the_bodies_that_have_left_but_no_dead_letter(you):

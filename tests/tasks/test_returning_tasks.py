@@ -7,7 +7,7 @@ import pytest
 
 from distribution_manager.admin.operation_log import replayed_sends
 from shadowq.protocol.tasks import ANY_SHARD_KEY_PREFIX, REDRIVEN
-from tests.moves.service import Service
+from tests.moves.service import RefusedError, Service
 from tests.moves.virtual_time import virtual_world
 from tests.tasks.client import attribute
 from tests.tasks.test_operator_moves import HOUR_S, Operator, celery_task
@@ -76,6 +76,14 @@ def test_a_celery_task_that_is_moved_without_its_deadline_tells_its_worker(you):
     assert attribute(message, REDRIVEN) == "true"
 
 
+def test_a_celery_task_that_is_copied_without_its_deadline_loses_it(you):
+    source, target = you.queue(), you.queue()
+    source.send(celery_task("late", you.service.now() + 60))
+    you.service.wait(120)
+    you.run("copy", source, target, without="deadline")
+    assert json.loads(target.receive()[0]["Body"])["headers"]["expires"] is None
+
+
 def test_a_replay_follows_only_messages_of_its_range_that_can_return(you, monkeypatch):
     monkeypatch.setattr(replayed_sends, "REFERENCES_MAX", 2)
     queue, other = you.queue(statuses=False, MessageRetentionPeriod=60), you.queue(statuses=False)
@@ -106,3 +114,18 @@ def test_an_erasure_spares_what_a_dead_letter_needs_to_run(you, fifo):
         assert not queue.receive()
     you.run("redrive", dead)
     assert you.work(queue) == [["ship"]]
+
+
+@pytest.mark.parametrize("fifo", [False, True])
+@pytest.mark.parametrize("verb", ["move", "copy"])
+def test_a_dead_letter_does_not_leave_without_its_dependency(you, verb, fifo):
+    (queue, dead), other = you.with_dead_letters(fifo=fifo), you.queue(fifo=fifo)
+    queue.send("ship", "g", after=queue.send("charge", "g", name="charge", expires_at=int(you.service.now()) + 60))
+    you.work(queue, fails=True)
+    you.service.wait(HOUR_S)
+    with pytest.raises(RefusedError, match=r"would not go along.* --without dependencies"):
+        you.run(verb, dead, other)
+    assert you.work(other) == []
+    you.run(verb, dead, other, name="charge", without="deadline,order" if verb == "move" else "deadline", job="first")
+    assert you.run(verb, dead, other)["done"] == 1
+    assert you.work(other) == [["charge"], ["ship"]]
