@@ -248,9 +248,15 @@ def _stepped(world, number, act, queue, **query):
     return command
 
 
+def _in_turn(world, queue, body, only_group):
+    """Return the matches in the order in which they leave, which is all that tells two equal bodies apart."""
+    matches = [one for one in world.live(queue) if _matches(one.send, body, only_group)]
+    return matches if queue.fifo else sorted(matches, key=lambda one: one.row["number"])
+
+
 def _takeable(world, queue, body, only_group):
     """Messages in flight stay, and in a FIFO queue the matches behind them."""
-    chosen = [one for one in world.live(queue) if _matches(one.send, body, only_group)]
+    chosen = _in_turn(world, queue, body, only_group)
     held = {one for one in chosen if world.is_held(one)}
     return [one for one in chosen if one not in held and not held.intersection(world.ahead_of(one))]
 
@@ -335,7 +341,7 @@ def move_task(world, number, queue, into=None):
 def copy(world, number, queue, into, *, body="", only_group="", **manner):
     if into is queue:
         return
-    chosen = [one for one in world.live(queue) if _matches(one.send, body, only_group)]
+    chosen = _in_turn(world, queue, body, only_group)
     command = _stepped(world, number, "copy", queue, to=into.name, **_filter(body, only_group))
     if (done := _operate(world, "copy", command, _risks(world, chosen, queue, into), Manner(**manner))) is None:
         return
