@@ -254,7 +254,8 @@ class Model:
         stay.unmet = {one for one in stay.send.parents if one in along or not self._knows_success(stay, one)}
         stay.linked = set(stay.send.parents if former is None else stay.unmet)
         stay.linked.update(*(one.linked for one in self.stays if one.copy is stay.copy and one.queue is stay.queue))
-        stay.is_orphan = not stay.unmet <= {one.send for one in tasks}
+        was_orphan = former is not None and former.is_orphan and stay.way in ("copy", "move")
+        stay.is_orphan = was_orphan or not stay.unmet <= {one.send for one in tasks}
         if stay.way == "undo":
             for child in tasks:
                 if stay.send in child.linked:

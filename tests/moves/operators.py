@@ -203,7 +203,8 @@ def replay(world, number, queue, into, *, since=0, until=0, waiting=False, parti
     command = _streamed(world, "replay", source=queue.name, **query)
     if (done := _operate(world, "replay", command, risks, Manner(**more))) is None:
         return
-    expected, certain = [], {one.send for one in world.stays if one.queue is queue and one.end == "done"}
+    done_here = (one for one in world.stays if one.queue is queue and one.end == "done")
+    expected, certain = [], {one.send for one in done_here if one.source is None}
     certain -= {one.send for one in world.stays if one.is_undone or one.arrived_s < queue.forgotten_s}
     for first, (last, has_returned) in sorted(chosen.items(), key=lambda one: one[0].rank):
         send = first.send
