@@ -26,7 +26,6 @@ from msgspec.structs import replace
 from distribution_manager.access.principals import INTERNAL
 from distribution_manager.core.etcd.records import QueueMetadata, number_of
 from distribution_manager.core.limits import MESSAGES_PER_ACCEPT_MAX
-from distribution_manager.core.queue_config.queue_attributes import ALLOWED_REGIONS
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.service.causes import cause_of
 from distribution_manager.service.errors import OperationRefusedError, QueueUnavailableError
@@ -153,7 +152,8 @@ class MessageBrowser:
         """Raises ConsentError too."""
         seqs, step = await self._begin(queue, cursor)
         if move := MOVES.get(job.verb):
-            await self._check_regions(move, queue, job)
+            for target in [job.target] if job.target else await self._queues.recreated_sources(queue):
+                check_regions(move, queue, target, job.without)
         if move and cursor == Cursor():
             is_partial = job.wanted != Wanted(Filter(group_id=job.wanted.filter.group_id))
             scan = partial(self._all, queue, job)
@@ -192,15 +192,6 @@ class MessageBrowser:
             if rate and step.cursor:
                 await asyncio.sleep(began_s + (step.done - done_before) / rate - time.monotonic())
         return step
-
-    async def _check_regions(self, move: Move, queue: QueueMetadata, job: Job) -> None:
-        """Dead letters may always return to their source, but not to a later queue that has a confined one's name."""
-        if job.target:
-            check_regions(move, queue, job.target, job.without)
-        for source in queue.sources if move is Move.REDRIVE else ():
-            found = await self._queues.find_queue(source.name) if ALLOWED_REGIONS in source.attributes else None
-            if found and found.queue_id != source.queue_id:
-                check_regions(move, queue, found, job.without)
 
     async def _all(self, queue: QueueMetadata, job: Job, other: Filter | None, contents: bool) -> AsyncIterator[Found]:
         """Yield the act's matches, or those of another filter, among the messages that the act can reach."""

@@ -87,6 +87,12 @@ class ProtectedQueues(HonouredSettings):
         """Return the leaks of the queue's own settings, and those into it as a follower."""
         return [link for link in _links(self.followers, queue, ()) if forbidden_regions(*link)]
 
+    async def recreated_sources(self, dead: QueueMetadata) -> list[QueueMetadata]:
+        """Return the queues that have the name of a confined, deleted source. A redrive to them may leak."""
+        confined = {one.name: one.queue_id for one in dead.sources if ALLOWED_REGIONS in one.attributes}
+        found = [await self.find_queue(name) for name in confined]
+        return [one for one in found if one is not None and one.queue_id != confined[one.name]]
+
     def _new_leaks(self, before: QueueMetadata | None, planned: Followers) -> Iterator[Link]:
         present = Followers(self._directory, {before.name: before} if before else {})
         for name, after in planned.planned.items():

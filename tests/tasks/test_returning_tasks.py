@@ -7,7 +7,7 @@ import pytest
 
 from distribution_manager.admin.operation_log import replayed_sends
 from shadowq.protocol.tasks import ANY_SHARD_KEY_PREFIX, REDRIVEN
-from tests.moves.service import RefusedError, Service
+from tests.moves.service import REGION, RefusedError, Service
 from tests.moves.virtual_time import virtual_world
 from tests.tasks.client import attribute
 from tests.tasks.test_operator_moves import HOUR_S, Operator, celery_task
@@ -129,3 +129,16 @@ def test_a_dead_letter_does_not_leave_without_its_dependency(you, verb, fifo):
     you.run(verb, dead, other, name="charge", without="deadline,order" if verb == "move" else "deadline", job="first")
     assert you.run(verb, dead, other)["done"] == 1
     assert you.work(other) == [["charge"], ["ship"]]
+
+
+@pytest.mark.parametrize(("name", "has_destination"), [("payroll", False), ("payroll", True), ("other", True)])
+def test_a_move_task_takes_no_dead_letter_of_a_deleted_queue_out_of_its_regions(you, name, has_destination):
+    queue, dead = you.with_dead_letters(name="payroll")
+    dead.set(ProtectLike=queue.name)
+    queue.set(AllowedRegions=REGION)
+    you.delete_queue(QueueUrl=queue.url)
+    you.service.wait(61)
+    anywhere = you.queue(name=name, RedrivePolicy=dead.takes_dead_letters())
+    destination = {"DestinationArn": anywhere.get("QueueArn")} if has_destination else {}
+    with pytest.raises(RefusedError, match="outside its AllowedRegions"):
+        you.start_message_move_task(SourceArn=dead.get("QueueArn"), **destination)

@@ -69,9 +69,11 @@ async def start_message_move_task(call: Call, request: StartMessageMoveTaskReque
     if request.destination_arn:
         destinations = [await _queue(call, request.destination_arn, "DestinationArn", "SendMessage")]
         _check_destination(source, destinations[0])
-        if [one.name for one in origins] != [destinations[0].name] and (
-            why := why_leaves_regions(source, destinations[0])
-        ):
+    confined = [one for one in source.sources if meaning.ALLOWED_REGIONS in one.attributes]
+    senders = {one.queue_id for one in (*origins, *confined)}
+    is_return = not request.destination_arn or senders == {destinations[0].queue_id}
+    for stranger in await call.queues.recreated_sources(source) if is_return else destinations:
+        if why := why_leaves_regions(source, stranger):
             raise invalid_parameter(why)
     for destination in destinations:
         call.check_permission(destination.name, destination, "SendMessage")
