@@ -144,7 +144,7 @@ def undo(world, number, queue, *, since=0, until=0, again=False, partial=False, 
         if not is_optional:
             certain.add(stay.send)
         expected.append(world.arrive(stay.copy, queue, "undo", stay, source=stay.source, is_optional=is_optional))
-        expected[-1].waives = done.waived | ({"order"} if has_twin else set())  # Nothing tells which one is back.
+        expected[-1].waives = done.waived | _waived_for_twins(world, stay)
     for stay in _check_count(world, "undo", done, expected):
         for child in (one for one in stays if stay.send in one.linked and not stay.end and not stay.source):
             has_run = _has_run(world, child)
@@ -157,6 +157,12 @@ def undo(world, number, queue, *, since=0, until=0, again=False, partial=False, 
             require(
                 "order" in later.copy.waived, "order", "undo", f"{stay} is back, although {later.send.body} has run"
             )
+
+
+def _waived_for_twins(world, stay):
+    """Nothing tells which copy of a send is back, so it may have any one's place and consents."""
+    same = (one.copy for one in world.stays if one.queue is stay.queue and one.send.body == stay.send.body)
+    return {"order"}.union(*(one.waived for one in same)) if world.has_twin(stay) else set()
 
 
 def _has_run(world, stay):
@@ -219,7 +225,7 @@ def replay(world, number, queue, into, *, since=0, until=0, waiting=False, parti
         if not is_optional:
             certain.add(send)
         expected.append(world.arrive(Copy(send, set(last.copy.waived)), into, "replay", last, is_optional=is_optional))
-        expected[-1].waives = done.waived | ({"order"} if has_returned or world.has_twin(first) else set())
+        expected[-1].waives = done.waived | _waived_for_twins(world, first) | ({"order"} if has_returned else set())
     _check_count(world, "replay", done, expected)
 
 
