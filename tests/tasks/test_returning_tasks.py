@@ -142,3 +142,12 @@ def test_a_move_task_takes_no_dead_letter_of_a_deleted_queue_out_of_its_regions(
     destination = {"DestinationArn": anywhere.get("QueueArn")} if has_destination else {}
     with pytest.raises(RefusedError, match="outside its AllowedRegions"):
         you.start_message_move_task(SourceArn=dead.get("QueueArn"), **destination)
+
+
+def test_a_replay_tells_an_equal_message_from_one_that_returns_after_it(you):
+    queue, other, target = you.queue(), you.queue(), you.queue()
+    ids = [other.send("tick"), queue.send("tick")]
+    you.run("move", queue, other)
+    you.run("move", other, queue)
+    you.run("replay", queue, target)
+    assert sorted(one["MessageId"] for one in target.receive()) == sorted(ids)

@@ -56,6 +56,8 @@ class Fates:
         """This has the hash of each arrival's content, by its shard and its page of keys."""
         self._left: dict[int, list[Identity]] = {}
         """This has the ids of the messages that have left, by that hash."""
+        self._guesses: dict[Identity, Place] = {}
+        """These messages were taken to be back, because one with their content has come."""
 
     def read(self, shard: int, logged: LoggedEntry, *, is_in_range: bool) -> None:
         """Raises MistakeError if the range needs too much memory."""
@@ -78,7 +80,10 @@ class Fates:
                 self._left.setdefault(its_hash, []).append(identity)
             elif fate is Fate.DELETED and detail != BY_OPERATOR:
                 self._done[shard][key] = True
-        if len(self.awaited) + max(len(self._away), len(self._left)) + len(self._twins) > REFERENCES_MAX:
+        if (
+            len(self.awaited) + max(len(self._away) + len(self._guesses), len(self._left)) + len(self._twins)
+            > REFERENCES_MAX
+        ):
             raise MistakeError(f"the range has over {REFERENCES_MAX:,} dependencies and moves: replay a shorter one")
 
     def _take_former(self, arrival: Arrival) -> Place | None:
@@ -89,7 +94,13 @@ class Fates:
         if type(command) is Undo:
             shard = number_of(command.source)
             return (shard, carried.number) if self._followed[shard][carried.number] else None
-        if type(command) is not Accept or not (former_id := self._former_id(carried)):
+        if type(command) is not Accept:
+            return None
+        if carried.message_id not in self._away and (former := self._guesses.pop(carried.message_id, None)):
+            shard, key = self._next[former]
+            self._returns[shard][key] = False  # That one was only equal.
+            return former
+        if not (former_id := self._former_id(carried)):
             return None
         if (former := self._away.pop(former_id)) in self._twins:
             self._away[former_id] = self._twins.pop(former)
@@ -102,6 +113,7 @@ class Fates:
         equal = self._left.get(_hash_of(carried.content)) if carried.redriven else None
         while equal:
             if (identity := equal.pop()) in self._away:
+                self._guesses[identity] = self._away[identity]
                 return identity
         return None
 
