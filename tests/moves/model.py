@@ -188,6 +188,11 @@ class Model:
     def has_succeeded(self, send):
         return any(one.send is send and one.end == "done" and not one.is_undone for one in self.stays)
 
+    def _waits_for(self, stay, other):
+        """Whether it depends on the other task, directly or through tasks of its queue."""
+        parents = [one for one in self.tasks(stay.queue) if one.send in stay.send.parents]
+        return any(one is other or self._waits_for(one, other) for one in parents)
+
     def _is_later_copy(self, parent, child):
         """Whether it has come behind the task, and another copy of its send has already succeeded."""
         runs = (one for one in self.stays if one.send is parent.send and one.end == "done" and not one.is_undone)
@@ -288,6 +293,7 @@ class Model:
                 other is stay
                 or (stay.queue.fifo and other in batch)
                 or not (other.has_key and other.owes("unique key"))
+                or self._waits_for(other, stay)
             )
             require(is_free, "unique key", way, f"{stay} runs while {other.send.body} has its key")
         stay.has_key = True

@@ -151,3 +151,13 @@ def test_a_replay_tells_an_equal_message_from_one_that_returns_after_it(you):
     you.run("move", other, queue)
     you.run("replay", queue, target)
     assert sorted(one["MessageId"] for one in target.receive()) == sorted(ids)
+
+
+def test_a_task_comes_back_before_the_holder_of_its_key_that_waits_for_it_through_another(you):
+    queue, dead = you.with_dead_letters()
+    ship = queue.send("ship", name="ship", after=queue.send("charge", unique_key="k"))
+    you.work(queue, fails=True)
+    you.run("redrive", dead, name="ship")
+    queue.send("mail", after=ship, unique_key="k")
+    you.run("redrive", dead)
+    assert you.work(queue) == [["charge"], ["ship"], ["mail"]]

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from shadow_nodes.core.machine import log_versions
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.tasks import bridge_loans, completion, priority_order, retention, status
+from shadow_nodes.core.machine.tasks import bridge_loans, completion, key_waits, priority_order, retention, status
 from shadow_nodes.core.machine.tasks.task_index import MAY_RETURN, Parents, Task, is_placeholder, placeholder
 from shadowq.protocol import versions
 from shadowq.protocol.history import BY_OPERATOR
@@ -43,6 +43,14 @@ def link(state: State, batch: Batch, returning: Container[str] = ()) -> None:
             completion.fail(state, task, Action.DEAD_LETTER, Phase.DROPPED, "another task has its exclusive key")
         else:
             _go_on(state, task, failure)
+            _break_cycle(state, task)
+
+
+def _break_cycle(state: State, task: Task) -> None:
+    """Call it when a task has begun to wait for another."""
+    if state.version >= versions.WHOLE_MOVES and task.waits_for and state.index.tasks.get(task.key) is not None:
+        while (waiter := key_waits.break_cycle(state.index, task)) is not None:
+            _go_on(state, waiter, "")
 
 
 def link_before_twin(state: State, batch: Batch, identity: tuple[int, int, int]) -> None:
@@ -123,6 +131,7 @@ def wait_again(state: State, task_id: str, parent_id: str) -> None:
     parents = index.parents.get(task.key) or Parents(())
     index.parents.put(task.key, Parents(tuple(dict.fromkeys((*parents.ids, parent_id))), parents.failure))
     priority_order.move(state, task, Phase.BLOCKED)
+    _break_cycle(state, task)
 
 
 def _note_for_return(state: State, task_id: str, parent_id: str) -> None:

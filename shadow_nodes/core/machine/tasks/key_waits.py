@@ -2,12 +2,15 @@
 
 Model: both were accepted as tasks of their own, so both run. The newcomer joins a line, which is a placeholder.
 Whenever the holder ends, in whatever way, the first of the line gets the key in the same step. A standard queue blocks
-those that wait, except one that the holder depends on. A FIFO queue blocks none: its order keeps them apart, and an
-undo may put one before the holder.
+those that wait, except one that the holder depends on, also through other tasks. A FIFO queue blocks none: its order
+keeps them apart, and an undo may put one before the holder.
 Invariant: the key is taken for as long as any of them is in the queue.
 """
 
 from shadow_nodes.core.machine.tasks.task_index import Task, TaskIndex, placeholder
+
+CYCLE_TASKS_MAX = 200
+"""The search for a cycle visits so many tasks. A longer cycle lasts until an operator releases one of its tasks."""
 
 
 def wait(index: TaskIndex, task: Task, unique_key: str, *, is_fifo: bool) -> None:
@@ -23,6 +26,29 @@ def awaited_holder(index: TaskIndex, task: Task) -> Task | None:
     scoped = task.group_id, task.unique_key
     holder = index.unique.get(scoped) if task.waits_for and _line(*scoped) in task.waits_for else None
     return None if holder is None else index.tasks.get(holder[0])
+
+
+def break_cycle(index: TaskIndex, start: Task) -> Task | None:
+    """Return a task that no longer waits for its key, since the holder waits for it by way of ``start``.
+
+    The caller saves that task. It stays in the line.
+    """
+    is_awaited = any(map(index.has_dependents, index.keys_awaiting(start)))
+    has_line = start.unique_key and index.has_dependents(_line(start.group_id, start.unique_key))
+    paths: list[tuple[Task, Task | None]] = [(start, None)] if is_awaited or has_line else []
+    seen: set[tuple[int, bool]] = set()
+    while paths and len(seen) < CYCLE_TASKS_MAX:
+        task, waiter = paths.pop()
+        if waiter is not None and task.key == start.key:
+            line = _line(waiter.group_id, waiter.unique_key)
+            waiter.waits_for = tuple(one for one in waiter.waits_for if one != line)
+            return waiter
+        if (visit := (task.key, waiter is None)) not in seen:
+            seen.add(visit)
+            paths += [(one, waiter) for one in map(index.tasks.get, index.awaited_keys(task)) if one is not None]
+            if (holder := awaited_holder(index, task)) is not None:
+                paths.append((holder, task))
+    return None
 
 
 def release(index: TaskIndex, task: Task) -> None:

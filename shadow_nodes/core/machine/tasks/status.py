@@ -54,7 +54,8 @@ def _brief(status: Status | None) -> Status | None:
 
 def status_of(state: State, task: Task, phase: Phase, reason: str, time_ms: int, *, result: str = "") -> Status:
     index = state.index
-    others = (index.tasks.get(key) for key in _awaited_keys(state, task) if phase is Phase.BLOCKED)
+    awaited = index.awaited_keys(task) if state.version >= versions.WHOLE_MOVES else task.waits_for
+    others = (index.tasks.get(key) for key in awaited if phase is Phase.BLOCKED)
     return Status(
         task.id,
         phase,
@@ -69,14 +70,6 @@ def status_of(state: State, task: Task, phase: Phase, reason: str, time_ms: int,
         tuple(other.id for other in others if other is not None),
         failures.of(state, task, done=phase is Phase.DONE),
     )
-
-
-def _awaited_keys(state: State, task: Task) -> tuple[int, ...]:
-    """A dependency that has come back is still awaited under its placeholder."""
-    if state.version < versions.WHOLE_MOVES or (parents := state.index.parents.get(task.key)) is None:
-        return task.waits_for
-    back = (state.index.keys.get(one) for one in parents.ids if placeholder(task.group_id, one) in task.waits_for)
-    return tuple(dict.fromkeys((*task.waits_for, *filter(None, back))))
 
 
 def _present_status(state: State, task: Task) -> Status:

@@ -191,6 +191,13 @@ class TaskIndex:
     def has_dependencies(self) -> bool:
         return bool(self.dependents.count or self.readers.count)
 
+    def awaited_keys(self, task: Task) -> tuple[int, ...]:
+        """A dependency that has come back is still awaited under its placeholder."""
+        if (parents := self.parents.get(task.key)) is None:
+            return task.waits_for
+        back = (self.keys.get(one) for one in parents.ids if placeholder(task.group_id, one) in task.waits_for)
+        return tuple(dict.fromkeys((*task.waits_for, *filter(None, back))))
+
     def keys_awaiting(self, task: Task) -> list[int]:
         """Under these keys, others may wait for the task."""
         if (first := self.dependents.first()) is None or not is_placeholder(first[0]):
