@@ -212,6 +212,8 @@ def replay(world, number, queue, into, *, since=0, until=0, waiting=False, parti
     done_here = (one for one in world.stays if one.queue is queue and one.end == "done")
     expected, certain = [], {one.send for one in done_here if one.source is None}
     certain -= {one.send for one in world.stays if one.is_undone or one.arrived_s < queue.forgotten_s}
+    before_range = (one for one in world.stays if one.queue is queue and one.arrived_s <= since_s)
+    certain -= {one.send for one in before_range if one.ended_s < queue.purged_s}  # A purge clears the statuses.
     for first, (last, has_returned) in sorted(chosen.items(), key=lambda one: one[0].rank):
         send = first.send
         is_optional = (
