@@ -56,6 +56,18 @@ FOUND = {
         Setup(),
         [CHARGE, ("send", SHIP[1] | {"deadline": 1}), SWALLOW, SWALLOW, ("wait", {"units": 2}), UNDO],
     ),
+    "a history that was shortened just before a restart shows no old body": (
+        Setup(),
+        [
+            CHARGE,
+            CHARGE,
+            SWALLOW,
+            ("wait", {"units": 2}),
+            ("shorten_history", ORDERS),
+            ("restart", {}),
+            ("read_history", ORDERS),
+        ],
+    ),
     "a FIFO task comes back although a copy of its handled dependency waits behind it": (
         Setup(fifo=True),
         [CHARGE, ("copy", OUT), SHIP, SWALLOW, SWALLOW, ("copy", BACK), ("undo", ORDERS | {"body": "m3"})],

@@ -151,7 +151,11 @@ class LogApi(Handlers):
     async def handle(self, call: Call[LogQuery]) -> web.StreamResponse:
         queue = self._known_queue(call.query["queue"])
         shard = named_shard(queue, call.query.get("shard", ""))
-        reader = LogReader(self._core, self._peers, shard, needs_majority=call.query.get("bodies") == "1")
+        has_bodies = call.query.get("bodies") == "1"
+        reader = LogReader(self._core, self._peers, shard, needs_majority=has_bodies)
+        if has_bodies:  # Replicas that have restarted apply the last erasure only once the shard has an owner.
+            await reader.extent()  # Without a majority, this fails at once.
+            reader.acknowledged_seq = (await self._queues.summarize(queue, shard)).seq
         wanted = await locate(reader, queue.name, call.query)
         async with lines(call.request) as out:
             await self._stream(call.query, queue, reader, wanted, out)
