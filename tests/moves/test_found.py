@@ -68,6 +68,10 @@ FOUND = {
             ("read_history", ORDERS),
         ],
     ),
+    "an undo does not pass a dependent in flight whose copy waits": (
+        Setup(),
+        [CHARGE, SHIP, SWALLOW, ("receive", ORDERS), ("copy", OUT), ("copy", BACK), UNDO],
+    ),
     "a FIFO task comes back although a copy of its handled dependency waits behind it": (
         Setup(fifo=True),
         [CHARGE, ("copy", OUT), SHIP, SWALLOW, SWALLOW, ("copy", BACK), ("undo", ORDERS | {"body": "m3"})],

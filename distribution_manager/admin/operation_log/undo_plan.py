@@ -300,6 +300,8 @@ class Survey:
                     step.twins += (step.where,)
                 if standing in _IN_QUEUE and step.place:
                     step.twins += (where,)
+                if step.standing is _Standing.MAY_RUN_NOW and standing is not _Standing.RETURNS:
+                    standing = step.standing  # A later copy does not call back the one that a consumer has.
                 step.standing, step.where, step.place = standing, where, _place(arrival)
                 step.may_lack_parents = bool(options.unmet_unix_ms) and course != MessageState.DELETED
         returns = standing is _Standing.RETURNS
