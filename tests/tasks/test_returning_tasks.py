@@ -161,3 +161,16 @@ def test_a_task_comes_back_before_the_holder_of_its_key_that_waits_for_it_throug
     queue.send("mail", after=ship, unique_key="k")
     you.run("redrive", dead)
     assert you.work(queue) == [["charge"], ["ship"], ["mail"]]
+
+
+def test_a_dead_letter_that_failed_again_under_a_new_id_is_replayed_once(you):
+    (queue, dead), other = you.with_dead_letters(statuses=False), you.queue()
+    queue.send("tick")
+    for _ in range(2):
+        you.work(queue, fails=True)
+        you.run("redrive", dead)
+    you.work(queue)
+    you.service.wait(60)
+    queue.send("tick")
+    you.work(queue, fails=True)
+    assert you.run("replay", dead, other)["done"] == 2

@@ -7,6 +7,7 @@ or is replayed too, and then it waits for that one at the target.
 """
 
 from array import array
+from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
@@ -29,8 +30,12 @@ from shadowq.protocol import moves, reruns
 from shadowq.protocol.commands import Accept, Content, OutboxMessage, Undo
 from shadowq.protocol.history import BY_OPERATOR, Fate, Identity
 from shadowq.protocol.ids import message_id
+from shadowq.protocol.message_rules import pack_attributes, unpack_attributes
 from shadowq.protocol.moves import Consent, Move, Property
-from shadowq.protocol.tasks import NO_OPTIONS, Status, releases_dependents
+from shadowq.protocol.tasks import FAILURE_ATTRIBUTE, NO_OPTIONS, Status, releases_dependents
+
+REDRIVE_MS_MAX = 10_000
+"""A redriven message counts as sent when it arrives. So if it fails again, its time is this near to when it left."""
 
 Place = tuple[int, int]
 """(shard number, key)"""
@@ -54,8 +59,8 @@ class Fates:
         self._next: dict[Place, Place] = {}
         self._hashes = defaultdict[Place, array[int]](lambda: array("q", [0]) * KEYS_PER_PAGE)
         """This has the hash of each arrival's content, by its shard and its page of keys."""
-        self._left: dict[int, list[Identity]] = {}
-        """This has the ids of the messages that have left, by that hash."""
+        self._left: dict[int, list[tuple[int, Identity]]] = {}
+        """By that hash, this has when messages have left, and their ids."""
         self._guesses: dict[Identity, Place] = {}
         """These messages were taken to be back, because one with their content has come."""
 
@@ -77,7 +82,7 @@ class Fates:
                     self._twins[shard, key] = self._away[identity]
                 self._away[identity] = shard, key
                 its_hash = self._hashes[shard, key // KEYS_PER_PAGE][key % KEYS_PER_PAGE]
-                self._left.setdefault(its_hash, []).append(identity)
+                self._left.setdefault(its_hash, []).append((logged.entry.unix_ms, identity))
             elif fate is Fate.DELETED and detail != BY_OPERATOR:
                 self._done[shard][key] = True
         if (
@@ -110,9 +115,9 @@ class Fates:
         """Return the id under which this message has left the queue, if it has."""
         if carried.message_id in self._away:
             return carried.message_id
-        equal = self._left.get(_hash_of(carried.content)) if carried.redriven else None
-        while equal:
-            if (identity := equal.pop()) in self._away:
+        equal = self._left.get(_hash_of(carried.content), []) if self._left else []
+        while (at := _candidate(equal, carried)) is not None:
+            if (identity := equal.pop(at)[1]) in self._away:
                 self._guesses[identity] = self._away[identity]
                 return identity
         return None
@@ -127,8 +132,21 @@ class Fates:
         return self._courses[shard].of(key), bool(self._done[shard][key])
 
 
+def _candidate(equal: list[tuple[int, Identity]], carried: OutboxMessage) -> int | None:
+    """Return the index of the equal message that has most likely come back as this one."""
+    if carried.redriven:
+        return len(equal) - 1 if equal else None
+    at = bisect_left(equal, (carried.sent_ms - REDRIVE_MS_MAX,))
+    return at if carried.source and at < len(equal) and equal[at][0] <= carried.sent_ms + REDRIVE_MS_MAX else None
+
+
 def _hash_of(content: Content) -> int:
-    return hash((content.body, content.attributes, content.group_id, content.sender_id, content.trace_header))
+    """Each dead letter tells of its own failure."""
+    attributes = content.attributes
+    if FAILURE_ATTRIBUTE.encode() in attributes:
+        others = [one for one in unpack_attributes(attributes) if one[0] != FAILURE_ATTRIBUTE]
+        attributes = pack_attributes(others) if others else b""
+    return hash((content.body, attributes, content.group_id, content.sender_id, content.trace_header))
 
 
 @dataclass
