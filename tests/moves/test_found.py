@@ -72,6 +72,10 @@ FOUND = {
         Setup(),
         [CHARGE, SHIP, SWALLOW, ("receive", ORDERS), ("copy", OUT), ("copy", BACK), UNDO],
     ),
+    "a purged task does not come back without a dependency whose send was erased": (
+        Setup(),
+        [CHARGE, ("erase", ORDERS), SHIP, ("purge", ORDERS), ("undo", ORDERS | {"partial": True})],
+    ),
     "a FIFO task comes back although a copy of its handled dependency waits behind it": (
         Setup(fifo=True),
         [CHARGE, ("copy", OUT), SHIP, SWALLOW, SWALLOW, ("copy", BACK), ("undo", ORDERS | {"body": "m3"})],

@@ -205,6 +205,7 @@ class Survey:
         """This has the reason for each property that cannot hold."""
         self._places = defaultdict[ShardKey, dict[str, array[int]]](dict)
         """By FIFO group, the places that the undo has yet to fill. They are negated, so that the next one is last."""
+        self._lacking = {shard for shard, one in self.courses.items() if one.missing}
         self._taken = defaultdict[ShardKey, Marks](Marks)
         self._followers = reruns.Followers()
         self._waiting_sends: set[Identity] = set()
@@ -350,9 +351,13 @@ class Survey:
     def _standing_of(self, parent_id: str, step: _Step) -> _Standing:
         """A dependency that came before all that was read is done, unless the task may still have waited for it.
 
+        It may also have been purged with the task, if the history lacks the sends of purged messages.
         A task cannot wait for one that a move has put behind it in their FIFO group.
         """
         if (parent := self._steps.get(parent_id)) is None:
+            (shard, key), courses = step.where, self.courses[step.where[0]]
+            if shard in self._lacking and courses.of(key) == MessageState.PURGED:
+                return _Standing.DONE if self.relations.delivered[shard][key] else _Standing.FAILED
             return _Standing.DEAD_LETTER if step.may_lack_parents else _Standing.DONE
         if self.settings.fifo and parent.place > step.place and parent.standing is not _Standing.DONE:
             return _Standing.DONE if parent.has_done_twin else _Standing.FAILED
