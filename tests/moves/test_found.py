@@ -76,6 +76,18 @@ FOUND = {
         Setup(),
         [CHARGE, ("erase", ORDERS), SHIP, ("purge", ORDERS), ("undo", ORDERS | {"partial": True})],
     ),
+    "an undo does not pass a handled FIFO message whose copy has come and gone": (
+        Setup(fifo=True),
+        [
+            ("send", {"queue": "other", "group": "a"}),
+            CHARGE,
+            ("copy", BACK),
+            ("receive", ORDERS | {"most": 2, "then": "succeed"}),
+            ("move", BACK),
+            ("move", OUT),
+            UNDO,
+        ],
+    ),
     "a FIFO task comes back although a copy of its handled dependency waits behind it": (
         Setup(fifo=True),
         [CHARGE, ("copy", OUT), SHIP, SWALLOW, SWALLOW, ("copy", BACK), ("undo", ORDERS | {"body": "m3"})],

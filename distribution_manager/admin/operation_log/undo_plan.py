@@ -145,6 +145,7 @@ class _Standing(enum.Enum):
 
 
 _IN_QUEUE = _Standing.WAITS, _Standing.MAY_RUN_NOW
+_GONE = MessageState.CANCELLED, MessageState.REMOVED, MessageState.DEAD_LETTERED
 _STANDINGS: dict[int, _Standing] = {
     MessageState.WAITS: _Standing.WAITS,
     MessageState.ENDED: _Standing.DONE,
@@ -166,6 +167,7 @@ class _Step:
     """It has come back before its dependencies did, and has not run since."""
     twins: tuple[InShard, ...] = ()
     """Copies share an id. If the id has arrived more than once, these are its messages in the queue."""
+    was_handled: bool = False
     has_done_twin: bool = False
     """A message with this id has been handled, and the operator does not doubt that."""
 
@@ -257,7 +259,8 @@ class Survey:
             or (last_move and last_move > (arrived_ms, (shard, key)))
         ):
             counts.returned += is_chosen
-            return None
+            has_left = last_move and self.courses[last_move[1][0]].of(last_move[1][1]) in _GONE
+            return _Standing.FAILED if has_left and self._was_handled((shard, key)) else None
         if not is_chosen or (type(arrival.command) is Undo and not wanted.again):
             counts.returned += is_chosen
             return _STANDINGS.get(course, _Standing.FAILED)
@@ -277,13 +280,15 @@ class Survey:
             self._note_staying((shard, arrival.key), group, place, standing)
 
     def _note_staying(self, where: InShard, group: str, place: int, standing: _Standing) -> None:
-        last = self._last_places[self._as_successor(where, standing)]
+        """A message that the undo leaves out has been handled all the same, if a consumer has deleted it."""
+        is_handled = standing is _Standing.FAILED and self._was_handled(where)
+        last = self._last_places[_Standing.DONE if is_handled else standing]
         last[group] = max(place, last.get(group, 0))
 
-    def _as_successor(self, where: InShard, standing: _Standing) -> _Standing:
-        """A message that the undo leaves out has been handled all the same, if a consumer has deleted it."""
-        is_handled = standing is _Standing.FAILED and self.courses[where[0]].of(where[1]) == MessageState.DELETED
-        return _Standing.DONE if is_handled else standing
+    def _was_handled(self, where: InShard) -> bool:
+        """Return whether a consumer has deleted the message, and no undo has brought it back."""
+        shard, key = where
+        return _STANDINGS.get(self.courses[shard].of(key)) is _Standing.DONE and not self.returned.of(shard)[key]
 
     def _note_task(self, where: InShard, arrival: Arrival, standing: _Standing | None) -> None:
         options, group, task_id = _options(arrival), arrival.content.group_id, message_id(*arrival.identity)
@@ -293,9 +298,9 @@ class Survey:
             step = self._steps[task_id] = _Step(_Standing.FAILED, where, group, 0, {})
         if step is not None:
             step.parents |= {self._names.get(hash((group, one)), (one,))[0]: one for one in options.after}
-            course, is_back = self.courses[where[0]].of(arrival.key), self.returned.of(where[0])[arrival.key]
-            is_chosen = self.courses[where[0]].is_chosen(arrival)
-            step.has_done_twin |= _STANDINGS.get(course) is _Standing.DONE and not (is_chosen or is_back)
+            courses, was_handled = self.courses[where[0]], self._was_handled(where)
+            step.was_handled |= was_handled and standing is not None
+            step.has_done_twin |= was_handled and not courses.is_chosen(arrival)
             if standing is not None:
                 if step.standing in _IN_QUEUE and step.where not in step.twins:
                     step.twins += (step.where,)
@@ -304,7 +309,7 @@ class Survey:
                 if step.standing is _Standing.MAY_RUN_NOW and standing is not _Standing.RETURNS:
                     standing = step.standing  # A later copy does not call back the one that a consumer has.
                 step.standing, step.where, step.place = standing, where, _place(arrival)
-                step.may_lack_parents = bool(options.unmet_unix_ms) and course != MessageState.DELETED
+                step.may_lack_parents = bool(options.unmet_unix_ms) and courses.of(arrival.key) != MessageState.DELETED
         returns = standing is _Standing.RETURNS
         is_known = hash((group, options.name)) in self._names
         if options.name and not is_known and (is_parent or returns):
@@ -403,7 +408,8 @@ class Survey:
                     self._standing_of(one, step) is _Standing.DEAD_LETTER for one in parents
                 )
             elif waits := self._waits_of(task_id):
-                dependents[standing := self._as_successor(step.where, step.standing)].append(task_id)
+                standing = _Standing.DONE if step.was_handled and step.standing not in _IN_QUEUE else step.standing
+                dependents[standing].append(task_id)
                 if standing is not _Standing.DONE:  # A dead letter or a moved task may return.
                     self.waits[step.where[0]].setdefault(step.group, []).extend(waits)
         self.counts.dependents = len(dependents[_Standing.DONE])
