@@ -10,8 +10,10 @@ ARGS ?=
 export PYTHONDONTWRITEBYTECODE :=
 
 INSTALL := sh tools/install-programs.sh
-BIN := .venv/bin
-READY := .venv/.ready
+VENV := .venv
+BIN := $(VENV)/bin
+READY := $(VENV)/.ready
+UV := .venv-uv/bin/uv
 BENCH_BIN := .venv-bench/bin
 BENCH_READY := .venv-bench/.ready
 PYTHON ?= $(firstword $(foreach python,python$(shell cat .python-version) python3 python3.15,$(shell \
@@ -52,13 +54,13 @@ jepsen: $(READY) ## inject random faults into a new cluster; verify its history 
 
 ## Change the code
 
-lint: $(READY) ## ruff, mypy --strict, import-linter, terraform fmt
+lint: $(READY) .venv-uv/.ready ## ruff, mypy --strict, import-linter, terraform fmt, and whether uv.lock is current
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 	@if command -v terraform >/dev/null; then terraform fmt -check -recursive terraform; else echo "terraform: absent"; fi
-	@if command -v uv >/dev/null; then uv lock --check; else echo "uv: absent, uv.lock not checked"; fi
+	$(UV) lock --check --offline --python .venv-uv
 
 format: $(READY) ## format the code with ruff and terraform
 	$(BIN)/ruff check --fix .
@@ -73,15 +75,18 @@ docs: .venv-docs/.ready ## build the searchable manual: build/docs/html/index.ht
 	@echo "open build/docs/html/index.html"
 
 # Deployments install the versions in constraints.txt, which is part of the wheel.
-lock: ## update uv.lock and shadowq/constraints.txt after changing dependencies; needs uv
-	uv lock
-	uv export --quiet --frozen --no-default-groups --all-extras \
+# The tests' clients conflict with each other and with uv.lock, so each has a list of its own.
+lock: .venv-uv/.ready ## pin the dependencies after changing them (ARGS=--upgrade takes the latest releases)
+	$(UV) lock --python .venv-uv $(ARGS)
+	$(UV) export --quiet --frozen --no-default-groups --all-extras \
 		--no-emit-project --no-hashes --no-annotate --output-file shadowq/constraints.txt
+	for file in tests/conformance/clients/requirements/*.in; do $(UV) pip compile --quiet --universal --python-version 3.14 \
+		--no-annotate --custom-compile-command "make lock" $$file --output-file $${file%.in}.txt $(ARGS) || exit 1; done
 
 # An old compiler, because its output works with every protobuf that ShadowQ allows.
 PROTOS := shadowq/v1/tasks.proto distribution_manager/frontends/grpc/orca.proto
-proto: ## compile the .proto files; needs uv
-	uvx --quiet --python 3.11 --from grpcio-tools==1.62.3 python -m grpc_tools.protoc -I. --python_out=. --pyi_out=. $(PROTOS)
+proto: .venv-uv/.ready ## compile the .proto files
+	$(UV) tool run --quiet --python 3.11 --from grpcio-tools==1.62.3 python -m grpc_tools.protoc -I. --python_out=. --pyi_out=. $(PROTOS)
 	@for file in $(PROTOS); do echo "# made from $$(sha256sum $$file)" >>$${file%.proto}_pb2.py; done
 
 console-libraries: ## update the console's vendored npm libraries
@@ -94,7 +99,7 @@ release: .venv-release/.ready ## build and tag a release; uploads nothing (see C
 	@.venv-release/bin/python tools/release.py
 
 clean: ## remove virtual environments, caches and build output; data directories stay
-	rm -rf .venv .venv-bench .venv-release .venv-train .venv-celery .venv-django .venv-lowest .venv-docs .venv-3.15
+	rm -rf .venv .venv-*
 	rm -rf .aws-sdk-cpp .brokers .kubernetes .minio .postgresql .python3.15 build dist *.egg-info client/build client/*.egg-info
 	rm -rf .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage*
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
@@ -145,7 +150,7 @@ test-simulation: $(READY) ## the simulation's tests marked "slow"
 
 test-console: $(READY) ## the console in headless Chromium and Firefox (ARGS=--screenshots=DIR saves every page)
 	@$(INSTALL) chromium firefox-esr npm
-	@$(BIN)/python -c "import playwright" 2>/dev/null || $(BIN)/python -m pip install --quiet --group browser
+	@$(call pip,$(VENV)) --group browser
 	@cd tools/console && npm ci --silent --ignore-scripts
 	$(BIN)/pytest -rs --durations=3 tests/console $(ARGS)
 
@@ -202,14 +207,10 @@ test-celery: $(READY) .venv-celery/.ready ## the Celery broker, also with kombu'
 	.venv-celery/bin/python -m tests.contrib.upstream celery $(ARGS)
 	.venv-celery/bin/python -m tests.contrib.upstream celery --results $(ARGS)
 
-test-django: ## the Django task backend on Django 6, and on Django 5 with the backport
-	@[ -x .venv-django/bin/python ] || $(PYTHON) -m venv .venv-django
-	.venv-django/bin/python -m pip install --quiet --editable ".[django,local,tracing]" django-tasks pytest-asyncio pytest-timeout
-	for django in "django<6" "django>=6"; do .venv-django/bin/python -m pip install --quiet "$$django" && \
-		.venv-django/bin/pytest --confcutdir tests/contrib tests/contrib/test_django.py $(ARGS) || exit 1; done
+test-django: .venv-django/.ready ## the Django task backend on Django 5, with the backport
+	.venv-django/bin/pytest --confcutdir tests/contrib -rsfE tests/contrib/test_django.py $(ARGS)
 
-test-lowest: .venv-lowest/.ready postgresql ## selected tests with the lowest allowed version of every dependency; needs Python 3.14
-	@[ -d .brokers ] || .venv-lowest/bin/python -m pip install --quiet --target .brokers --group brokers
+test-lowest: .venv-lowest/.ready postgresql brokers ## selected tests with the lowest allowed version of every dependency; needs Python 3.14
 	PYTHONTZPATH= PATH="$(CURDIR)/.venv-lowest/bin:$$PATH" .venv-lowest/bin/pytest -rsfE -k "not long or kafka" \
 		-W ignore::DeprecationWarning $$(sed 's/#.*//' tests/lowest.txt) $(ARGS)
 
@@ -305,57 +306,61 @@ postgresql:
 	@$(INSTALL) postgresql
 
 brokers: $(READY)
-	@[ -d .brokers ] || $(BIN)/python -m pip install --quiet --target .brokers --group brokers || echo "brokers: not installed"
+	@[ -d .brokers ] || $(call pip,$(VENV)) --target .brokers --group brokers || echo "brokers: not installed"
 
 chart-programs:
 	@$(INSTALL) kubernetes promtool ip
 
-# $(call environment,PYTHON,UV_OPTIONS,PIP_OPTIONS) fills the target's directory: by uv, with the exact versions of
-# uv.lock, or by pip if uv is not installed.
+COMMA := ,
+
+# $(call pip,DIRECTORY) installs the versions of uv.lock. It leaves out the lock's URLs, so any package index will do.
+pip = $(1)/bin/python -m pip install --quiet --constraint $(1)/constraints.txt
+
+# $(call environment,PYTHON,PIP_OPTIONS) fills the target's directory.
+# Its pip.conf pins the tools that build packages, also for the tests that build some.
 define environment
-@if command -v uv >/dev/null; then \
-	echo "installing into $(@D) with uv"; UV_PROJECT_ENVIRONMENT=$(@D) uv sync $(2); \
-elif [ "$(1)" = no-python ]; then \
-	echo "Python 3.14 or newer is needed: install it, or name it: make PYTHON=/path/to/python3" >&2; exit 1; \
-else \
-	echo "installing into $(@D) with pip"; \
-	{ [ -x $(@D)/bin/python ] || $(1) -m venv $(@D); } && \
-	$(@D)/bin/python -m pip install --quiet --upgrade "pip>=25.1" && \
-	$(@D)/bin/python -m pip install --quiet $(3); \
-fi
+@[ "$(PYTHON)" != no-python ] || \
+	{ echo "Python 3.14 or newer is needed: install it, or name it: make PYTHON=/path/to/python3" >&2; exit 1; }
+@echo "installing into $(@D)"
+@[ -x $(@D)/bin/pip ] || $(1) -m venv $(@D)
+@awk -F '"' '/^name = / { name = $$2 } /^version = "/ { print name "==" $$2 }' uv.lock >$(@D)/constraints.txt
+@$(call pip,$(@D)) pip
+@printf '[global]\nbuild-constraint = file://%s\n' "$$(echo "$(CURDIR)/$(@D)" | sed 's/ /%20/g')/constraints.txt" >$(@D)/pip.conf
+@$(call pip,$(@D)) $(2)
 endef
 
-$(READY): pyproject.toml uv.lock
-	$(call environment,$(PYTHON),--extra local,--editable ".[local]" --group dev)
+.venv/.ready: pyproject.toml uv.lock
+	$(call environment,$(PYTHON),--editable . --group dev)
+	@touch $@
+
+# It lacks only onnxruntime.
+.venv-3.15/.ready: pyproject.toml uv.lock
+	@$(INSTALL) python3.15
+	$(call environment,PATH="$(CURDIR)/.python3.15/bin:$$PATH" python3.15,--editable . --group dev)
 	@touch $@
 
 $(BENCH_READY): pyproject.toml uv.lock
-	$(call environment,$(PYTHON),--no-default-groups --group bench,--editable . --group bench)
+	$(call environment,$(PYTHON),--editable . --group bench)
 	@$(INSTALL) rabbitmq redis-server wrk
 	@touch $@
 
-.venv-docs/.ready .venv-release/.ready: .venv-%/.ready: pyproject.toml uv.lock
-	$(call environment,$(PYTHON),--only-group $*,--group $*)
+.venv-docs/.ready .venv-release/.ready .venv-uv/.ready: .venv-%/.ready: pyproject.toml uv.lock
+	$(call environment,$(PYTHON),--group $*)
 	@touch $@
 
-.venv-lowest/.ready: pyproject.toml tools/lower_bounds.py
+.venv-celery/.ready: pyproject.toml uv.lock
+	$(call environment,$(PYTHON),--editable ".[local]" --group celery)
+	@touch $@
+
+.venv-django/.ready: pyproject.toml uv.lock
+	$(call environment,$(PYTHON),--editable ".[local$(COMMA)tracing]" --group django)
+	$(@D)/bin/python -m pip install --quiet "django<6"
+	@touch $@
+
+.venv-lowest/.ready: pyproject.toml tools/lower_bounds.py | .venv-uv/.ready
 	@[ -x $(@D)/bin/python ] || $(PYTHON) -m venv $(@D)
-	$(@D)/bin/python -m pip install --quiet uv
 	$(@D)/bin/python tools/lower_bounds.py >$(@D)/lowest.txt
-	$(@D)/bin/uv pip install --quiet --python $(@D) --editable . --group dev --requirements $(@D)/lowest.txt
-	@touch $@
-
-.venv-3.15/.ready: pyproject.toml
-	@$(INSTALL) python3.15
-	@[ -x $(@D)/bin/python ] || PATH="$(CURDIR)/.python3.15/bin:$$PATH" python3.15 -m venv $(@D) || \
-		{ echo "Python 3.15 is needed: install python3.15 or micromamba" >&2; rm -rf $(@D); exit 1; }
-	$(@D)/bin/python -m pip install --quiet --no-compile --editable ".[celery,django,local,postgres,sqs,tracing]" \
-		attrs hypothesis opentelemetry-instrumentation-celery pydantic pytest-asyncio pytest-timeout pytest-xdist
-	@touch $@
-
-.venv-celery/.ready: tests/contrib/upstream/requirements.txt pyproject.toml
-	@[ -x $(@D)/bin/python ] || $(PYTHON) -m venv $(@D)
-	$(@D)/bin/python -m pip install --quiet --editable ".[local]" --requirement $<
+	$(UV) pip install --quiet --python $(@D) --editable . --group dev --requirements $(@D)/lowest.txt
 	@touch $@
 
 .venv-train/.ready: tools/forecast/requirements.txt

@@ -4,6 +4,7 @@
 #   install-programs.sh NAME...     from the repository's root; the names are listed below
 #
 # A program that cannot be installed is reported, and is no error: the tests that need it are skipped.
+# Debian's packages are pinned by its release. What CI takes from conda-forge is pinned here.
 set -u
 
 # debian PROGRAM PACKAGE: needs root and apt-get.
@@ -45,13 +46,14 @@ for name in "$@"; do
         postgresql-15) conda_forge .postgresql/15 initdb postgresql=15 ;;
         postgresql-newest) conda_forge .postgresql/newest initdb postgresql ;;
         rabbitmq) [ -d /usr/lib/rabbitmq ] || debian rabbitmq-server rabbitmq-server ;;
-        kubernetes) conda_forge .kubernetes helm kubernetes-helm=4.2 kubernetes-server=1.34 kubernetes-client=1.34 ;;
+        kubernetes) conda_forge .kubernetes helm kubernetes-helm==4.2.0 kubernetes-server==1.34.3 kubernetes-node==1.34.3 \
+            kubernetes-client==1.34.3 libgcc==16.2.0 libgomp==16.2.0 _openmp_mutex==4.5 ;;
         aws-sdk-cpp) debian g++ g++ && conda_forge .aws-sdk-cpp curl-config aws-sdk-cpp=1.11 ;;
         aws-sdk-go) debian go golang-go && libraries golang-github-aws-aws-sdk-go-v2-dev ;;
         aws-sdk-ruby) debian ruby ruby && libraries ruby-aws-sdk-core ;;
         async-aws) debian php php-cli && libraries php-curl php-xml php-async-aws-sqs ;;
         minio) conda_forge .minio mc minio-server minio-client ;;
-        python3.15) python3.15 -c 'import ensurepip' 2>/dev/null || conda_forge .python3.15 python3.15 python=3.15 ;;
+        python3.15) python3.15 -c 'import ensurepip' 2>/dev/null || conda_forge .python3.15 python3.15 python==3.15.1 ;;
         *) echo "$0: unknown program: $name" >&2; exit 2 ;;
     esac || echo "$name: not installed"
 done

@@ -21,3 +21,17 @@ def test_constraints_are_those_of_the_lock_file() -> None:
                 wanted += package["optional-dependencies"][extra]
     pinned = re.findall(r"^(\S+)==(\S+)", (ROOT / "shadowq" / "constraints.txt").read_text(), re.MULTILINE)
     assert set(pinned) == locked - {("shadowq", None)}, "run: make lock"
+
+
+def test_the_lock_file_has_one_version_of_each_package() -> None:
+    """The Makefile gives them all to pip as constraints, without their markers."""
+    names = [package["name"] for package in tomllib.loads((ROOT / "uv.lock").read_text())["package"]]
+    assert len(names) == len(set(names))
+
+
+def test_the_pins_of_each_client_are_current() -> None:
+    wishes = list((ROOT / "tests/conformance/clients/requirements").glob("*.in"))
+    assert wishes
+    for file in wishes:
+        wanted = re.sub(r"\[.*\]", "", re.sub(r"[._](?=.*==)", "-", file.read_text())).split()
+        assert set(wanted) <= set(file.with_suffix(".txt").read_text().split()), "run: make lock"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 import time
 from contextlib import closing
 from itertools import cycle
@@ -18,6 +19,7 @@ from tests.waiting import wait_for
 
 @pytest.mark.cluster
 @pytest.mark.long
+@pytest.mark.skipif(sys.version_info >= (3, 15), reason="onnxruntime has no build for Python 3.15")
 def test_a_noisy_queue_chooses_the_learned_forecast(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     usual = Commands.manager
     settings = ["--learned-forecast", "--promotion-window-s=1", "--promotion-horizon-s=3"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import sys
 from random import Random
 
 import pytest
@@ -12,13 +13,17 @@ from distribution_manager.core.load import queue_forecasts
 from distribution_manager.core.load.forecast import default_forecast
 from distribution_manager.core.load.learned_forecast import Backlog, Learned
 from distribution_manager.core.load.load_signals import Thresholds
-from distribution_manager.forecast_model import OnnxNetwork
 from shadowq.protocol.commands import Content, Delete, Receive, Submit
 from shadowq.protocol.tasks import TaskOptions
 from tests.cluster.cluster import SHARD
 from tests.cluster.promotion_world import QUICK, PromotionWorld
 from tests.cluster.virtual_cluster import World
 from tests.unit.distribution_manager.core.load.test_forecast import after_observing
+
+if sys.version_info >= (3, 15):
+    pytest.skip("onnxruntime has no build for Python 3.15", allow_module_level=True)
+
+from distribution_manager.forecast_model import OnnxNetwork
 
 NETWORK = OnnxNetwork()
 NOISE = [Random(interval).gauss(500, 100) for interval in range(300)]
