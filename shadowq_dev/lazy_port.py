@@ -5,6 +5,7 @@ import contextlib
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 
+from shadowq.net.closing import close_listener
 from shadowq.protocol.addresses import parse_address
 from shadowq.runtime.background_tasks import BackgroundTasks
 
@@ -30,7 +31,7 @@ async def lazy_port(server: Callable[[], Awaitable[str]]) -> AsyncIterator[str]:
     try:
         yield f"127.0.0.1:{listener.sockets[0].getsockname()[1]}"
     finally:
-        listener.close()
+        await close_listener(listener)
         await relays.cancel()
 
 

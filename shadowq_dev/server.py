@@ -11,6 +11,7 @@ from distribution_manager.frontends.calls.callers import Gate
 from distribution_manager.frontends.http.application import CONNECTIONS_MAX_DEFAULT, ConnectionBounds
 from distribution_manager.frontends.http.server import HttpServer
 from shadowq.client.forks import disable_grpc_fork_handlers
+from shadowq.net.closing import close_listener
 from shadowq.protocol.addresses import Address
 from shadowq.protocol.errors import ConfigError
 from shadowq_dev.clusters import Clusters
@@ -76,7 +77,7 @@ class Server:
     async def stop(self) -> None:
         await self._stream_servers.aclose()
         if self._listener is not None:
-            self._listener.close()
+            await close_listener(self._listener)
             await self._clients.shutdown(STOP_SECONDS_MAX)
         await self.clusters.stop()
 

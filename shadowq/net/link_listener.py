@@ -16,6 +16,7 @@ from typing import cast
 
 from aiohttp import web
 
+from shadowq.net.closing import close_listener
 from shadowq.net.optional_tls import REQUIRE, OptionalTls
 from shadowq.protocol.limits import FIRST_BODY_BYTES_MAX
 from shadowq.version import VERSION
@@ -92,7 +93,7 @@ class BoundedRunner:
 
     async def stop(self) -> None:
         if self._listener is not None:
-            self._listener.close()
+            await close_listener(self._listener)
         if self._optional_tls is not None:
             await self._optional_tls.stop()
         await self._runner.cleanup()

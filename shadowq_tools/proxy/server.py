@@ -13,6 +13,7 @@ from typing import Final
 
 from aiohttp import web
 
+from shadowq.net.closing import close_listener
 from shadowq.net.health import HealthListener, health_answer
 from shadowq.protocol.addresses import Address
 from shadowq.protocol.errors import ConfigError
@@ -89,7 +90,7 @@ class Proxy:
         """Takes no new connections, and waits for the calls in flight. These still fail over."""
         self._stopping = True
         if self._listener is not None:
-            self._listener.close()
+            await close_listener(self._listener)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(STOP_S_MAX):
                 while self._calls:
@@ -98,7 +99,7 @@ class Proxy:
 
     async def close(self) -> None:
         if self._listener is not None:
-            self._listener.close()
+            await close_listener(self._listener)
         await self._runner.cleanup()
         await self._health.stop()
         await self._forwarder.close()
