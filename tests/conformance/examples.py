@@ -6,7 +6,9 @@ import json
 from collections.abc import Callable
 from typing import Any
 
-from .conftest import Bench, eventually
+from tests.waiting import wait_for_caches
+
+from .conftest import Bench
 
 Example = Callable[[Bench], dict[str, Any]]
 
@@ -100,8 +102,7 @@ def _start_move(bench: Bench) -> dict[str, Any]:
     for _ in range(3):
         bench.sqs.send_message_batch(QueueUrl=dead, Entries=entries)
     target = bench.queue(RedrivePolicy=policy)
-    # the manager learns from its watch of etcd which source queues there are
-    eventually(lambda: bench.sqs.list_dead_letter_source_queues(QueueUrl=dead)["queueUrls"])
+    wait_for_caches(bench.cluster)
     return {
         "SourceArn": bench.arn(dead),
         "DestinationArn": bench.arn(target),

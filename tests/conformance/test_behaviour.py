@@ -14,6 +14,8 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
+from tests.waiting import wait_for_caches
+
 from . import model
 from .conftest import Bench, eventually
 from .examples import ATTRIBUTES, TRACE
@@ -201,7 +203,8 @@ def test_a_deleted_queue_is_gone_everywhere(bench: Bench) -> None:
     for call, parameters in calls:
         with pytest.raises(ClientError, match="NonExistentQueue"):
             call(**parameters)
-    eventually(lambda: "QueueUrls" not in bench.owner.list_queues(QueueNamePrefix=name))
+    wait_for_caches(bench.cluster)
+    assert "QueueUrls" not in bench.owner.list_queues(QueueNamePrefix=name)
     bench.owner.create_queue(QueueName=name)
     bench.sqs.send_message(QueueUrl=url, MessageBody="in the new queue")
     with pytest.raises(ClientError, match="ReceiptHandleIsInvalid"):
@@ -222,7 +225,8 @@ def test_other_managers_see_tags_and_permissions(bench: Bench) -> None:
     bench.sqs.tag_queue(QueueUrl=url, Tags={"b": "3", "c": ""})
     bench.sqs.untag_queue(QueueUrl=url, TagKeys=["a", "none"])
     assert bench.sqs.list_queue_tags(QueueUrl=url)["Tags"] == {"b": "3", "c": ""}
-    eventually(lambda: bench.owner.list_queue_tags(QueueUrl=url)["Tags"] == {"b": "3", "c": ""})
+    wait_for_caches(bench.cluster)
+    assert bench.owner.list_queue_tags(QueueUrl=url)["Tags"] == {"b": "3", "c": ""}
     bench.sqs.add_permission(QueueUrl=url, Label="l", AWSAccountIds=["123456789012"], Actions=["SendMessage"])
     (statement,) = json.loads(bench.attributes(url, "Policy")["Policy"])["Statement"]
     assert statement == {

@@ -12,6 +12,7 @@ from distribution_manager.core.queue_config.queue_attributes import SHADOW_FACTO
 from distribution_manager.core.queue_config.shard_layout import SHARD_ATTRIBUTES
 from distribution_manager.core.queue_config.task_attributes import TASK_ATTRIBUTES
 from shadowq.v1 import DECLARATIONS, FUNCTIONS
+from tests.waiting import wait_for_caches
 
 from .conftest import Bench, eventually
 
@@ -55,7 +56,8 @@ def test_as_attributes(bench: Bench) -> None:
     assert own(bench.sqs, url) == FIRST
     bench.sqs.set_queue_attributes(QueueUrl=url, Attributes=SECOND)
     assert own(bench.sqs, url) == FIRST | SECOND
-    eventually(lambda: own(bench.owner, url) == FIRST | SECOND)
+    wait_for_caches(bench.cluster)
+    assert own(bench.owner, url) == FIRST | SECOND
     removed = {name: "" for name in OWN if name not in {SHADOW_FACTOR, "Failback"}}
     bench.sqs.set_queue_attributes(QueueUrl=url, Attributes=removed)
     assert own(bench.sqs, url) == AFTER_REMOVAL
@@ -67,7 +69,8 @@ def test_as_tags(bench: Bench) -> None:
     assert bench.sqs.list_queue_tags(QueueUrl=url)["Tags"] == tags(FIRST)
     bench.sqs.tag_queue(QueueUrl=url, Tags=tags(SECOND))
     assert own(bench.sqs, url) == FIRST | SECOND
-    eventually(lambda: own(bench.owner, url) == FIRST | SECOND)
+    wait_for_caches(bench.cluster)
+    assert own(bench.owner, url) == FIRST | SECOND
     bench.sqs.untag_queue(QueueUrl=url, TagKeys=list(TAGS))
     grown = {} if bench.is_dev else {"ShadowFactor": "2"}  # It grows with the cluster again.
     eventually(lambda: own(bench.sqs, url) == AFTER_REMOVAL | grown)

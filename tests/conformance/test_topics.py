@@ -11,7 +11,8 @@ from hashlib import sha256
 
 import pytest
 
-from tests.conformance.conftest import TopicBench, eventually, refusal
+from tests.conformance.conftest import TopicBench, refusal
+from tests.waiting import wait_for_caches
 
 RAW = {"RawMessageDelivery": "true"}
 TRACE = "Root=1-3152b799-8954dae64eda91bc9a23a7e8;Parent=7fa8c0f79203be72;Sampled=1"
@@ -95,7 +96,8 @@ def test_a_topic_and_a_queue_of_one_name_are_listed_apart(topics: TopicBench) ->
     name = url.rpartition("/")[2]
     arn = topics.sns.create_topic(Name=name)["TopicArn"]
     pages = topics.sns.get_paginator("list_topics")
-    eventually(lambda: {"TopicArn": arn} in pages.paginate().build_full_result()["Topics"])
+    wait_for_caches(topics.bench.cluster)
+    assert {"TopicArn": arn} in pages.paginate().build_full_result()["Topics"]
     assert not any("topic:" in one for one in topics.bench.sqs.list_queues()["QueueUrls"])
     assert "QueueUrls" not in topics.bench.sqs.list_queues(QueueNamePrefix="topic:")
     topics.subscribe(arn, url, **RAW)

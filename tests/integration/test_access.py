@@ -11,7 +11,6 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
-from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -32,13 +31,12 @@ from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
 from shadowq_tools.local_cluster.state import ClusterState, Member
 from tests.tasks.client import entry
-from tests.waiting import wait_for
+from tests.waiting import wait_for_caches
 
 pytestmark = pytest.mark.cluster
 
 REGIONS = ["near", "far"]
 WAIT_S = 20.0
-until = partial(wait_for, within_s=WAIT_S)
 OTHER_ACCOUNT = "111122223333"
 
 
@@ -60,9 +58,11 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
 
 def keys(cluster: LocalCluster, *arguments: str | Path) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "distribution_manager", "keys", arguments[0], "--data", cluster.data_dir]
-    return subprocess.run(
+    done = subprocess.run(
         [str(part) for part in (*command, *arguments[1:])], capture_output=True, text=True, timeout=WAIT_S, check=False
     )
+    wait_for_caches(cluster)
+    return done
 
 
 Pair = tuple[str, str]
@@ -104,9 +104,9 @@ def code_of(call: Callable[..., Any], **arguments: Any) -> str:
 @pytest.fixture(scope="module")
 def url(cluster: LocalCluster, admin: Pair) -> str:
     sqs = client(cluster, admin)
-    until(lambda: code_of(sqs.list_queues) == "")
-    until(lambda: code_of(client(cluster, admin, "far").list_queues) == "")
-    return str(sqs.create_queue(QueueName="orders", Attributes={"ShadowFactor": "1"})["QueueUrl"])
+    created = sqs.create_queue(QueueName="orders", Attributes={"ShadowFactor": "1"})
+    wait_for_caches(cluster)
+    return str(created["QueueUrl"])
 
 
 def test_signed_requests_through_every_manager(cluster: LocalCluster, admin: Pair, url: str) -> None:
@@ -155,28 +155,31 @@ def test_grants_and_policies(cluster: LocalCluster, admin: Pair, url: str) -> No
     reader = create_key(cluster, "reader", "--allow", "ReceiveMessage,GetQueue*:ord*")
     them = create_key(cluster, "them", "--full-access", "--account", OTHER_ACCOUNT)
     reading, stranger, sqs = client(cluster, reader), client(cluster, them, "far"), client(cluster, admin)
-    until(lambda: code_of(reading.get_queue_url, QueueName="orders") == "")
+    assert code_of(reading.get_queue_url, QueueName="orders") == ""
     assert code_of(reading.receive_message, QueueUrl=url) == ""
     assert code_of(reading.send_message, QueueUrl=url, MessageBody="x") == "AccessDenied"
     assert code_of(reading.list_queues) == "AccessDenied"
 
     far_url = url.replace(cluster.endpoints["near"], cluster.endpoints["far"])
-    until(lambda: code_of(stranger.receive_message, QueueUrl=far_url) == "AccessDenied")
+    assert code_of(stranger.receive_message, QueueUrl=far_url) == "AccessDenied"
     sqs.add_permission(QueueUrl=url, Label="them", AWSAccountIds=[OTHER_ACCOUNT], Actions=["ReceiveMessage"])
-    until(lambda: code_of(stranger.receive_message, QueueUrl=far_url) == "")
+    wait_for_caches(cluster)
+    assert code_of(stranger.receive_message, QueueUrl=far_url) == ""
     assert code_of(stranger.send_message, QueueUrl=far_url, MessageBody="x") == "AccessDenied"
 
     deny = {"Effect": "Deny", "Principal": "*", "Action": "sqs:SendMessage", "Resource": "*"}
     condition = {"Bool": {"aws:SecureTransport": "false"}, "IpAddress": {"aws:SourceIp": "127.0.0.1"}}
     policy = {"Version": "2012-10-17", "Statement": [{**deny, "Condition": condition}]}
     sqs.set_queue_attributes(QueueUrl=url, Attributes={"Policy": json.dumps(policy)})
-    until(lambda: code_of(sqs.send_message, QueueUrl=url, MessageBody="x") == "AccessDenied")
+    wait_for_caches(cluster)
+    assert code_of(sqs.send_message, QueueUrl=url, MessageBody="x") == "AccessDenied"
     assert code_of(stranger.receive_message, QueueUrl=far_url) in ("", "AccessDenied")
     policy["Statement"] = [{**deny, "NotPrincipal": "*"}]
     changed = {"Policy": json.dumps(policy)}
     assert code_of(sqs.set_queue_attributes, QueueUrl=url, Attributes=changed) == "InvalidAttributeValue"
     sqs.set_queue_attributes(QueueUrl=url, Attributes={"Policy": ""})
-    until(lambda: code_of(stranger.receive_message, QueueUrl=far_url) == "AccessDenied")
+    wait_for_caches(cluster)
+    assert code_of(stranger.receive_message, QueueUrl=far_url) == "AccessDenied"
 
 
 @pytest.mark.usefixtures("url")
@@ -192,7 +195,8 @@ def test_an_operator_ends_a_lockout(cluster: LocalCluster, admin: Pair, capsys: 
     command = ["policy", "--remove", "--data", str(cluster.data_dir)]
     assert cli.main([*command, "locked"]) == 0
     assert json.loads(capsys.readouterr().out) == {"Statement": deny}
-    until(lambda: code_of(sqs.send_message, QueueUrl=url, MessageBody="x") == "")
+    wait_for_caches(cluster)
+    assert code_of(sqs.send_message, QueueUrl=url, MessageBody="x") == ""
     assert code_of(sqs.set_queue_attributes, QueueUrl=url, Attributes=ineffective) == "InvalidAttributeValue"
     assert cli.main([*command, "locked"]) == 0
     assert cli.main([*command, "absent"]) != 0
@@ -203,7 +207,7 @@ def test_nobody_gains_a_permission_through_tasks(cluster: LocalCluster, admin: P
     mine = client(cluster, admin).create_queue(QueueName="mine", Attributes={"ShadowFactor": "1"})["QueueUrl"]
     grants = ("--allow", "*:mine", "--allow", "SetQueueAttributes,GetQueueAttributes:orders")
     sqs = client(cluster, create_key(cluster, "tenant", *grants))
-    until(lambda: code_of(sqs.send_message, QueueUrl=mine, **entry("x", reply_to="mine")) == "")
+    assert code_of(sqs.send_message, QueueUrl=mine, **entry("x", reply_to="mine")) == ""
     schedule = {"cron": "* * * * *", "body": "x"}
     replying = json.dumps({**schedule, "attributes": {"shadowq.reply-to": "orders"}})
     assert {
@@ -219,7 +223,7 @@ def test_nobody_gains_a_permission_through_tasks(cluster: LocalCluster, admin: P
 def test_throttled_clients_back_off(cluster: LocalCluster, url: str) -> None:
     slow = create_key(cluster, "slow", "--full-access", "--requests-per-second", "5")
     hasty = client(cluster, slow)
-    until(lambda: code_of(hasty.list_queues) == "")
+    assert code_of(hasty.list_queues) == ""
     codes = [code_of(hasty.list_queues) for _ in range(20)]
     assert "RequestThrottled" in codes
     patient = client(cluster, slow, retries={"mode": "standard", "max_attempts": 10})
@@ -232,12 +236,12 @@ def test_throttled_clients_back_off(cluster: LocalCluster, url: str) -> None:
 def test_revoked_keys_are_refused(cluster: LocalCluster, url: str) -> None:
     pair = create_key(cluster, "leaver", "--full-access")
     leaver = client(cluster, pair, "far")
-    until(lambda: code_of(leaver.list_queues) == "")
+    assert code_of(leaver.list_queues) == ""
     listed = keys(cluster, "list").stdout
     assert re.search(rf"^{pair[0]}  leaver .* \*:\*$", listed, re.MULTILINE)
     assert pair[1] not in listed + keys(cluster, "list", "--json").stdout
     assert keys(cluster, "revoke", pair[0]).returncode == 0
-    until(lambda: code_of(leaver.list_queues) == "InvalidClientTokenId")
+    assert code_of(leaver.list_queues) == "InvalidClientTokenId"
     again = keys(cluster, "revoke", pair[0])
     assert again.returncode == 1
     assert again.stderr.startswith(f"shadowq: {pair[0]} is not revoked: there is no such access key")

@@ -6,6 +6,7 @@ import json
 import secrets
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from types import SimpleNamespace
 
 import boto3
@@ -20,11 +21,12 @@ from shadowq.admin import routes
 from shadowq.client.admin import ClusterError
 from shadowq_tools.cli.program import main
 from shadowq_tools.local_cluster.cluster import LocalCluster
-from tests.integration.test_access import GuardedCommands, code_of, until
+from tests.integration.test_access import GuardedCommands, code_of
 from tests.tasks.client import Queue, bodies
-from tests.waiting import wait_for
+from tests.waiting import wait_for, wait_for_caches
 
 pytestmark = pytest.mark.cluster
+until = partial(wait_for, within_s=20)
 
 
 @pytest.fixture(scope="module")
@@ -37,9 +39,8 @@ def cluster(tmp_path_factory):
 
 def client(cluster, key, service="sqs", region="near"):
     session = boto3.Session(key["AccessKeyId"], key["SecretAccessKey"], region_name="us-east-1")
-    made = session.client(service, endpoint_url=cluster.endpoints[region], config=Config(retries={"max_attempts": 0}))
-    until(lambda: code_of(made.list_queues if service == "sqs" else made.list_topics) != "InvalidClientTokenId")
-    return made
+    wait_for_caches(cluster)
+    return session.client(service, endpoint_url=cluster.endpoints[region], config=Config(retries={"max_attempts": 0}))
 
 
 @pytest.fixture(scope="module")
@@ -229,12 +230,13 @@ def test_a_new_queue_of_the_same_name_is_spared(aws, shadowq, command):
     assert held(shadowq, queue) == ["new"]
 
 
-def test_a_queue_is_deleted_only_with_the_messages_that_were_counted(aws, shadowq):
+def test_a_queue_is_deleted_only_with_the_messages_that_were_counted(cluster, aws, shadowq):
     queue = Queue(aws.sqs)
     said = shadowq("queues", "delete", queue.name, answer="yes\n", meanwhile=lambda: queue.send("new"), fails=True)
     assert "has new messages" in said
     assert "with its 1 message." in shadowq("queues", "delete", queue.name, answer="yes\n")
-    until(lambda: "NonExistentQueue" in code_of(aws.sqs.get_queue_url, QueueName=queue.name))  # at another manager
+    wait_for_caches(cluster)
+    assert "NonExistentQueue" in code_of(aws.sqs.get_queue_url, QueueName=queue.name)
 
 
 def test_a_topic_is_deleted_only_with_the_subscriptions_that_were_named(aws, shadowq):
@@ -313,7 +315,8 @@ def test_a_key_is_rotated_changed_and_seen_in_use(cluster, aws, shadowq):
     senders = [client(cluster, key, region="far") for key in (old, new)]
     assert [code_of(one.send_message, QueueUrl=queue.url, MessageBody="x") for one in senders] == ["", ""]
     shadowq("keys", "change", new["AccessKeyId"], "--allow=SendMessage:other", "--expires=never")
-    until(lambda: code_of(senders[1].send_message, QueueUrl=queue.url, MessageBody="x") == "AccessDenied")
+    wait_for_caches(cluster)
+    assert code_of(senders[1].send_message, QueueUrl=queue.url, MessageBody="x") == "AccessDenied"
     assert (row(shadowq, new)["expires"], row(shadowq, new)["created"]) == (None, after["created"])
     until(lambda: row(shadowq, old)["last_used"])
 
@@ -375,7 +378,8 @@ def test_a_key_expires_at_every_manager_without_etcd(cluster, aws, shadowq):
         poll = pool.submit(code_of, clients[0].receive_message, QueueUrl=queue.url, WaitTimeSeconds=20)
         shadowq("keys", "change", key["AccessKeyId"], "--expires=5s")
         far = cluster.client("manager-far")
-        until(lambda: any(one["expires"] for one in far.access_keys()["keys"] if one["user"] == "guest"))
+        wait_for_caches(cluster)
+        assert any(one["expires"] for one in far.access_keys()["keys"] if one["user"] == "guest")
         cluster.freeze("etcd")
         try:
             assert poll.result() == "ExpiredToken"

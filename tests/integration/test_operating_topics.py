@@ -26,7 +26,7 @@ from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
 from tests.backups import Place, shadowq
 from tests.topic_clients import QUEUE_ARN, TOPIC_ARN, Clients
-from tests.waiting import wait_for
+from tests.waiting import wait_for, wait_for_caches
 
 pytestmark = pytest.mark.cluster
 until = partial(wait_for, within_s=60)
@@ -75,7 +75,8 @@ def test_a_topic_s_tag_follows_an_operator_s_change(cluster: LocalCluster, clien
     assert tags() == ["60"]
     for period, shown in ("1h", ["3600"]), ("default", []):
         run(cluster, f"history topic:kept --keep {period} --yes")
-        until(lambda shown=shown: tags() == shown)
+        wait_for_caches(cluster)
+        assert tags() == shown
     clients.sns.delete_topic(TopicArn=arn)
 
 
@@ -198,7 +199,8 @@ def test_a_policy_that_denies_everybody_is_removed(cluster: LocalCluster, client
     policy = json.dumps({"Statement": [{"Effect": "Deny", "Principal": "*", "Action": "*", "Resource": "*"}]})
     clients.sns.create_topic(Name="locked.fifo", Attributes={"FifoTopic": "true", "Policy": policy})
     assert json.loads(run(cluster, "policy topic:locked.fifo --remove")["policy"]) == json.loads(policy)
-    until(lambda: cluster.admin.policy("topic:locked.fifo") is None)
+    wait_for_caches(cluster)
+    assert cluster.admin.policy("topic:locked.fifo") is None
 
 
 class Saved(NamedTuple):

@@ -20,7 +20,7 @@ from botocore.config import Config
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
 from shadowq_tools.local_cluster.state import ClusterState, Member
-from tests.waiting import wait_for
+from tests.waiting import wait_for, wait_for_caches
 
 pytestmark = [pytest.mark.slow, pytest.mark.cluster]
 
@@ -72,18 +72,8 @@ def keys(cluster: LocalCluster) -> tuple[Pair, Pair]:
         )
         assert match
         pairs.append((match[1], match[2]))
-    for region in REGIONS:
-        for pair in pairs:
-            until(lambda region=region, pair=pair: usable(client(cluster, pair, region)))
+    wait_for_caches(cluster)
     return pairs[0], pairs[1]
-
-
-def usable(sqs: Any) -> bool:
-    try:
-        sqs.list_queues()
-    except sqs.exceptions.ClientError:
-        return False
-    return True
 
 
 def client(cluster: LocalCluster, pair: Pair, region: str) -> Any:
@@ -102,7 +92,8 @@ def test_the_log_names_callers_calls_takeovers_and_their_reasons(
 ) -> None:
     alice, bob = client(cluster, keys[0], "near"), client(cluster, keys[1], "away")
     url = alice.create_queue(QueueName="orders", Attributes={"PreferredPrimaryRegion": "near"})["QueueUrl"]
-    until(lambda: "orders" in str(bob.list_queues()))
+    wait_for_caches(cluster)
+    assert "orders" in str(bob.list_queues())
     first = alice.send_message(QueueUrl=url, MessageBody="one")["MessageId"]
     second = bob.send_message(QueueUrl=url, MessageBody="two")["MessageId"]
     (held,) = bob.receive_message(QueueUrl=url, MaxNumberOfMessages=1)["Messages"]

@@ -68,8 +68,6 @@ def connect(cluster: LocalCluster, endpoints: list[str]) -> Iterator[Connect]:
             sqs = sessions[protocol].client(service, "us-east-1", endpoint_url=url, **credentials, **options)
             return stack.enter_context(contextlib.closing(sqs))
 
-        for direct in map(connect, endpoints):
-            wait_for(lambda direct=direct: code_of(direct.list_queues) == "", WAIT_S, "the key")
         yield connect
 
 

@@ -14,7 +14,7 @@ from botocore.exceptions import ClientError
 
 from shadowq_tools import cli
 from shadowq_tools.local_cluster.cluster import LocalCluster
-from tests.integration.test_access import GuardedCommands, code_of, keys, until
+from tests.integration.test_access import GuardedCommands, code_of, keys
 from tests.tasks.client import Queue, bodies, entry
 
 pytestmark = pytest.mark.cluster
@@ -29,7 +29,6 @@ class User:
         settings = {"endpoint_url": cluster.endpoints["near"], "config": Config(retries={"max_attempts": 0})}
         self.sqs: Any = session.client("sqs", **settings)
         self.sns: Any = session.client("sns", **settings)
-        until(lambda: code_of(self.sqs.list_queues) in ("", "AccessDenied"))
 
     def subscribe(self, topic: str, queue: Queue) -> str:
         """Returns the code of the error, if any."""

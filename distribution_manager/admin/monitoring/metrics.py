@@ -136,6 +136,8 @@ class Metrics(Collector):
         yield GaugeMetricFamily("shadowq_queues", "Queues in the cluster", len(core.directory.queues))
         text = "Keys in etcd whose values this manager cannot read: its log and shadowq status name them"
         yield GaugeMetricFamily("shadowq_etcd_keys_unreadable", text, len(core.directory.unreadable))
+        text = "The revision of etcd up to which this manager has seen every change"
+        yield GaugeMetricFamily("shadowq_etcd_revision", text, core.directory.watched_revision)
         text = "Queues that nodes hold but etcd lacks: shadowq restored lists them"
         yield GaugeMetricFamily("shadowq_queues_unlisted", text, core.cleanup.unlisted.count)
         yield GaugeMetricFamily("shadowq_requests_open", "Requests in progress", core.router.open_requests)
