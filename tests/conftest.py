@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import gc
+import json
 import os
 import signal
+import warnings
 from collections.abc import Generator, Iterator
+from pathlib import Path
 
 import pytest
 
@@ -39,11 +42,20 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
-@pytest.fixture(scope="module", autouse=True)
-def _short_collections() -> None:
-    """Otherwise a full garbage collection walks all that earlier files have left, and outlasts short timeouts."""
-    gc.collect()
-    gc.freeze()
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_teardown(item: pytest.Function, nextitem: pytest.Item | None) -> Generator[None]:
+    """What a file has left unclosed fails its last test, and not whichever test the garbage collector interrupts.
+
+    The survivors are frozen. Otherwise a full collection walks all that earlier files have left, and outlasts timeouts.
+    """
+    yield
+    if nextitem is None or nextitem.path != item.path:
+        with warnings.catch_warnings(record=True, action="always", category=ResourceWarning) as leaks:
+            item.funcargs.clear()
+            gc.collect()
+        gc.freeze()
+        if leaks:
+            pytest.fail(f"this file has leaked: {[str(leak.message) for leak in leaks]}", pytrace=False)
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

@@ -65,3 +65,17 @@ def test_a_skipped_gate_fails_in_ci(tmp_path: Path) -> None:
     file.write_text(f"import pytest\ndef {name}(): pytest.skip()\ndef {name}_too(): pytest.skip()\n")
     done = run(sys.executable, "-m", "pytest", "-p", "tests.conftest", cwd=tmp_path, CI="true", PYTHONPATH=str(ROOT))
     assert (done.returncode, "1 failed, 1 skipped" in done.stdout) == (1, True), done.stdout
+
+
+@pytest.mark.slow
+def test_a_leak_fails_its_own_file(tmp_path: Path) -> None:
+    causing, later = (tmp_path / f"test_{name}.py" for name in "ab")
+    fixture = "import pytest, socket\n@pytest.fixture\ndef cycle(): return []\n"
+    causing.write_text(f"{fixture}def test(cycle): cycle += [cycle, socket.socket()]\n")
+    later.write_text("import gc\ndef test(): gc.unfreeze(); gc.collect()\n")
+    (tmp_path / "pytest.ini").write_text(
+        "[pytest]\nmarkers = medium\nfilterwarnings = error:Exception ignored\n error::ResourceWarning\n"
+    )
+    done = run(sys.executable, "-m", "pytest", "-p", "tests.conftest", cwd=tmp_path, PYTHONPATH=str(ROOT))
+    assert re.findall(r"^(?:ERROR|FAILED) (.+)::", done.stdout, re.MULTILINE) == [causing.name], done
+    assert "unclosed <socket" in done.stdout

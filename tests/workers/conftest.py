@@ -1,7 +1,6 @@
 from __future__ import annotations
 
-import gc
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 
 import pytest
 
@@ -17,11 +16,3 @@ async def client(shadowq: ShadowQ) -> AsyncIterator[Client]:
         redrive = {"deadLetterTargetArn": "arn:aws:sqs:us-east-1:000000000000:dead", "maxReceiveCount": 3}
         await client.create_queue("q", StatusRetentionSeconds=86400, RedrivePolicy=redrive)
         yield client
-
-
-@pytest.fixture(autouse=True)
-def without_long_pauses() -> Iterator[None]:
-    """A collection of all that earlier tests have left in memory can outlast a lease."""
-    gc.freeze()
-    yield
-    gc.unfreeze()
