@@ -135,10 +135,6 @@ CLIENT_LIBRARIES := $(addprefix tests/workers/test_,$(addsuffix .py,values lazy_
 test-newest-python: .venv-3.15/.ready ## functions, workers, Django and Celery on Python 3.15; needs python3.15 or micromamba
 	.venv-3.15/bin/pytest -n 2 --dist loadfile -m "not long and not slow" -rsfE $(CLIENT_LIBRARIES) $(ARGS)
 
-test-resends: $(READY) ## Go, Ruby, PHP and C++ clients that lose answers; needs Debian and micromamba
-	@$(INSTALL) aws-sdk-cpp aws-sdk-go aws-sdk-ruby async-aws
-	$(BIN)/pytest -rs tests/conformance/clients/test_resends.py $(ARGS)
-
 # One worker runs the drills, one at a time, while the other runs the rest: see tests/conftest.py.
 test-slow: $(READY) postgresql brokers ## the tests marked "slow", apart from the simulation's
 	@$(INSTALL) pgbouncer prometheus
@@ -161,13 +157,30 @@ CHART_PATH := PATH="$(CURDIR)/.kubernetes/bin:$(CURDIR)/$(BIN):$$PATH"
 test-chart: $(READY) chart-programs ## lint, install and upgrade the Helm chart on a real Kubernetes control plane
 	$(CHART_PATH) $(BIN)/pytest -m "chart and not long" -rs --durations=3 tests/deployment/chart $(ARGS)
 
-## Other tests
+## The tests that CI leaves out
 
-test-long: $(READY) postgresql brokers ## the tests marked "slow" or "long"; over two hours
-	@$(INSTALL) prometheus prometheus-alertmanager faketime haproxy nginx keepalived ip curl minio pgbouncer
+# Together with .ci/run, these select each test once: see tests/unit/test_gates.py. The cheapest come first.
+REST := test-django test-s3 test-resends test-balancers test-image test-lowest test-kafka test-celery test-python315 \
+	sim moves test-long test-long-simulation test-long-drills test-postgresql test-deployment test-production mutations
+test-rest: $(READY) ## all targets of this section, with a table of verdicts; takes hours, and resumes (REST="sim moves")
+	@$(BIN)/python tools/verdicts.py $(REST)
+
+WITH_OWN_TARGET := console deployment drills kafka simulation conformance/clients/test_resends.py integration/test_backup_in_minio.py
+test-long: $(READY) long-programs ## the tests marked "long" that no other target runs
 	@$(INSTALL) postgresql-15 postgresql-newest
-	@$(INSTALL) aws-sdk-cpp aws-sdk-go aws-sdk-ruby async-aws buildah mmdebstrap podman runc
-	PATH="$(CURDIR)/.minio/bin:$$PATH" $(BIN)/pytest -n 3 --dist loadgroup -m "(slow or long) and not chart" -rsfE --durations=12 $(ARGS)
+	$(BIN)/pytest -n 2 --dist loadgroup -m long $(addprefix --ignore tests/,$(WITH_OWN_TARGET)) -rsfE --durations=12 $(ARGS)
+
+test-long-drills: $(READY) long-programs ## the drills marked "long", one at a time
+	$(BIN)/pytest -m long -rsfE --durations=12 tests/drills $(ARGS)
+
+test-long-simulation: $(READY) ## the kept plans and fixed seeds that CI leaves out
+	$(BIN)/pytest -n $(JOBS) --dist worksteal -m long -rsfE tests/simulation $(ARGS)
+
+test-python315: .venv-3.15/.ready ## make test on Python 3.15, without the learned forecast
+	$(MAKE) test VENV=.venv-3.15
+
+mutations: $(READY) ## plant known bugs, which the simulation or a test must find (JOBS=2)
+	$(BIN)/python -m tests.simulation.mutations --jobs $(JOBS) $(ARGS)
 
 # For a seed that fails, this prints the command to replay it: see docs/simulation.md.
 MINUTES ?= 10
@@ -178,31 +191,29 @@ sim: $(READY) ## deterministic simulation with faults (MINUTES=10 JOBS=2, or ARG
 	$(if $(ARGS),,$(BIN)/python -m tests.simulation --jobs $(JOBS) --profile tasks --minutes $(TASK_MINUTES) --start $$(date +%s))
 
 # It prints the shortest example of each broken promise, and how far it has come: see docs/simulation.md.
-SEEDS ?= 1-10000
-moves: $(READY) ## random undos, replays, moves and redrives against a model (SEEDS=1-10000 JOBS=2, ARGS=--counts)
+SEEDS ?= $(shell now=$$(date +%s); echo $$now-$$((now + 9999)))
+moves: $(READY) ## random undos, replays, moves and redrives against a model (10,000 fresh seeds, or SEEDS=1-500)
 	$(BIN)/python -m tests.moves --seeds $(SEEDS) --jobs $(JOBS) $(ARGS)
 
 # For another version of PostgreSQL, put its initdb first on the PATH.
-test-postgresql: $(READY) postgresql ## the PostgreSQL store, and the drills with every node on it
-	$(BIN)/pytest -rs -k postgres tests/unit/shadow_nodes/storage tests/drills/test_postgresql.py $(ARGS)
-	$(BIN)/pytest -rs --on-postgresql tests/drills -k "not (postgresql or planted)" $(ARGS)
+test-postgresql: $(READY) long-programs ## the drills again, with every node on PostgreSQL
+	$(BIN)/pytest -rsfE --on-postgresql tests/drills -k "not (postgresql or planted)" $(ARGS)
 
-test-outbox: $(READY) postgresql ## the outbox, also for a long time on PostgreSQL 15 and the newest; needs micromamba
-	@$(INSTALL) pgbouncer postgresql-15 postgresql-newest
-	$(BIN)/pytest -rs --durations=5 tests/outbox $(ARGS)
+test-resends: $(READY) ## Go, Ruby, PHP and C++ clients that lose answers; needs Debian and micromamba
+	@$(INSTALL) aws-sdk-cpp aws-sdk-go aws-sdk-ruby async-aws
+	$(BIN)/pytest -rs tests/conformance/clients/test_resends.py $(ARGS)
 
 # The tests create and delete topics named shadowq-test-*.
 test-kafka: $(READY) brokers ## the Kafka bridge under repeated crashes (KAFKA=host:port uses your brokers)
-	$(BIN)/pytest -rs --durations=3 tests/kafka $(ARGS)
+	$(BIN)/pytest -m long -rs --durations=3 tests/kafka $(ARGS)
 
 test-s3: $(READY) ## backups in a real MinIO
 	@$(INSTALL) minio
 	PATH="$(CURDIR)/.minio/bin:$$PATH" $(BIN)/pytest -rs tests/integration/test_backup_in_minio.py $(ARGS)
 
 # ARGS goes to Celery's suite: ARGS=--on-redis runs it on Redis, for comparison.
-test-celery: $(READY) .venv-celery/.ready ## the Celery broker, also with kombu's and Celery's own test suites
+test-celery: .venv-celery/.ready ## kombu's and Celery's own test suites, with ShadowQ as the broker
 	@$(INSTALL) redis-server
-	$(BIN)/pytest tests/contrib --ignore tests/contrib/test_django.py
 	.venv-celery/bin/python -m tests.contrib.upstream kombu
 	.venv-celery/bin/python -m tests.contrib.upstream celery $(ARGS)
 	.venv-celery/bin/python -m tests.contrib.upstream celery --results $(ARGS)
@@ -222,10 +233,10 @@ test-deployment: $(READY) chart-programs postgresql ## terraform/ on local test 
 	@$(INSTALL) mkfs.xfs
 	$(CHART_PATH) $(BIN)/pytest -m "terraform or (chart and long)" -rs tests/deployment $(ARGS)
 
-# Part of test-long. Skipped without root on Debian. It installs packages only inside its machines.
+# Skipped without root on Debian. It installs packages only inside its machines.
 test-production: $(READY) ## follow docs/production.md and docs/init.md on local test machines; 45 minutes
 	@$(INSTALL) mmdebstrap ip
-	$(BIN)/pytest -rs -n 2 --dist loadfile $(addprefix tests/deployment/,test_lifetime.py test_production.py test_maintenance.py) $(ARGS)
+	$(BIN)/pytest -m long -rs -n 2 --dist loadfile $(addprefix tests/deployment/,test_lifetime.py test_production.py test_maintenance.py) $(ARGS)
 
 test-image: $(READY) ## build the container image, and run a manager and a node from it; needs root
 	@$(INSTALL) buildah mmdebstrap podman runc
@@ -307,6 +318,9 @@ postgresql:
 
 brokers: $(READY)
 	@[ -d .brokers ] || $(call pip,$(VENV)) --target .brokers --group brokers || echo "brokers: not installed"
+
+long-programs: postgresql brokers
+	@$(INSTALL) prometheus prometheus-alertmanager faketime haproxy nginx ip curl pgbouncer
 
 chart-programs:
 	@$(INSTALL) kubernetes promtool ip

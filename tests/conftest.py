@@ -28,6 +28,12 @@ def pytest_configure() -> None:
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--on-postgresql", action="store_true", help="all nodes of drills keep their stores in PostgreSQL")
     parser.addoption("--screenshots", metavar="DIR", help="the tests of the console keep a picture of every page there")
+    parser.addoption("--list-markers", metavar="FILE", type=Path, help="write each test's markers there, as JSON")
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    if file := session.config.getoption("--list-markers"):
+        file.write_text(json.dumps({one.nodeid: [mark.name for mark in one.iter_markers()] for one in session.items}))
 
 
 @pytest.hookimpl(wrapper=True)

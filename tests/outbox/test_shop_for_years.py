@@ -152,7 +152,7 @@ class Shop:
 @pytest.mark.parametrize("version", ["15", "newest"])
 def test_every_order_is_handled_once_and_no_operator_is_needed(version, tmp_path, monkeypatch):
     if not (programs := ROOT / f".postgresql/{version}/bin").exists():
-        pytest.skip(f"PostgreSQL {version} is not installed: make test-outbox")
+        pytest.skip(f"PostgreSQL {version} is not installed: make test-long")
     monkeypatch.syspath_prepend(SHOP)
     with ExitStack() as stack:
         stack.callback(sys.modules.pop, "shop", None)

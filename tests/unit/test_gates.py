@@ -1,14 +1,17 @@
-"""Each promise has a test, and CI runs it."""
+"""Each promise has a test, and CI runs it. ``make test-rest`` runs every test that CI does not."""
 
 from __future__ import annotations
 
 import argparse
+import json
 import os
 import re
 import shlex
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Iterator
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -22,23 +25,37 @@ def run(*command: str, cwd: Path = ROOT, **variables: str) -> subprocess.Complet
     return subprocess.run(command, cwd=cwd, env=kept | variables, capture_output=True, text=True, check=False)
 
 
-def collect(*arguments: str) -> set[str]:
-    done = run(sys.executable, "-m", "pytest", "--collect-only", "-q", *arguments)
-    assert done.returncode in {0, 5}, done.stdout + done.stderr  # 5: none is selected
-    return {line for line in done.stdout.splitlines() if line.startswith("tests/")}
+@pytest.fixture(scope="module")
+def suite(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[str]]:
+    """The markers of every test."""
+    file = tmp_path_factory.mktemp("suite") / "markers.json"
+    done = run(sys.executable, "-m", "pytest", "--collect-only", "-qq", f"--list-markers={file}")
+    assert done.returncode == 0, done.stdout + done.stderr
+    return json.loads(file.read_text())
 
 
-def selections_of_ci() -> Iterator[tuple[tuple[str, ...], tuple[str, ...], list[str]]]:
-    """(paths, ignored paths, filters) of each run of pytest. An option that is unknown here may deselect: it fails."""
+def selected(suite: dict[str, list[str]], targets: str) -> Iterator[str]:
+    """The tests that the targets run in .venv, on the embedded store. An unknown option may deselect, so it fails."""
     parser = argparse.ArgumentParser()
     parser.add_argument("paths", nargs="*", default=["tests"])
     parser.add_argument("--ignore", action="append", default=[])
-    for option in ("-m", "-k", "-n", "-r", "--dist", "--durations", "--timeout"):
-        parser.add_argument(option, default="")
-    (targets,) = re.findall(r"for target in (.+); do", (ROOT / ".ci/run").read_text())
-    for line in re.findall(r"bin/pytest (.+)", run("make", "--dry-run", *targets.split(), "COVERAGE=").stdout):
+    for option in ("-m", "-n", "-r", "--dist", "--durations", "--timeout"):
+        parser.add_argument(option, default="True")
+    done = run("make", "--dry-run", *targets.split(), "COVERAGE=")
+    assert done.returncode == 0, done.stderr
+    for line in re.findall(r"\.venv/bin/pytest (?!.*--on-postgresql)(.+)", done.stdout):
         options = parser.parse_args(shlex.split(line))
-        yield tuple(options.paths), tuple(options.ignore), ["-m", options.m, "-k", options.k]
+        expression = compile(options.m, "-m", "eval")
+        inside, ignored = (tuple(map("".join, product(some, ("/", "::")))) for some in (options.paths, options.ignore))
+        for test, markers in suite.items():
+            named = test.startswith(inside) and not test.startswith(ignored)
+            if named and eval(expression, {name: name in markers for name in expression.co_names}):
+                yield test
+
+
+def targets_of_ci() -> str:
+    (targets,) = re.findall(r"for target in (.+); do", (ROOT / ".ci/run").read_text())
+    return targets
 
 
 def test_every_promise_has_a_gate() -> None:
@@ -47,15 +64,17 @@ def test_every_promise_has_a_gate() -> None:
 
 
 @pytest.mark.slow
-def test_ci_selects_every_case_of_every_gate() -> None:
-    left = collect(*gates())
-    assert [gate for gate in gates() if not any(is_case_of(case, gate) for case in left)] == []
-    for paths, ignored, filters in selections_of_ci():
-        if files := {
-            case.partition("::")[0] for case in left if case.startswith(paths) and not case.startswith(ignored)
-        }:
-            left -= collect(*filters, *sorted(files))
-    assert left == set()
+def test_ci_selects_every_case_of_every_gate(suite: dict[str, list[str]]) -> None:
+    in_ci = set(selected(suite, targets_of_ci()))
+    for gate in gates():
+        assert set() < {test for test in suite if is_case_of(test, gate)} <= in_ci, gate
+
+
+@pytest.mark.slow
+def test_ci_and_the_rest_select_every_test_once(suite: dict[str, list[str]]) -> None:
+    (rest,) = re.findall(r"verdicts.py (.+)", run("make", "--dry-run", "test-rest").stdout)
+    runs = Counter([*selected(suite, targets_of_ci()), *selected(suite, rest)])
+    assert {test: runs[test] for test in suite if runs[test] != 1} == {}
 
 
 @pytest.mark.slow
