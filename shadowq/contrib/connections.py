@@ -159,9 +159,18 @@ class Connections:
                     self._idle[index].append((used, time.monotonic()))
                 else:
                     used.close()
+                    self._forget_tls_errors()
         if request.abandoned:  # an answer may be cut short
             raise ConnectionAbortedError(request.abandoned)
         return answer
+
+    def _forget_tls_errors(self) -> None:
+        """A socket that was shut down leaves an error in OpenSSL's queue of this thread.
+
+        Python would raise it for the next connection that has to wait, and clears it only when it makes a new one.
+        """
+        if self._tls is not None:
+            self._tls.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_hostname="unused")
 
     def _idle_connection(self, index: int) -> socket.socket | None:
         with contextlib.suppress(IndexError):

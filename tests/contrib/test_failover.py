@@ -12,6 +12,7 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from urllib.request import Request, urlopen
 
 import pytest
@@ -19,9 +20,10 @@ import pytest
 from shadowq.client.attempts import Attempt
 from shadowq.client.failover import PROBE_PADDING_HEADER, probe_padding
 from shadowq.client.retry_policy import AttemptError
-from shadowq.contrib.connections import Connections, HangUp
+from shadowq.contrib.connections import Connections, HangUp, _Request
 from shadowq.contrib.queues import Queues
 from shadowq_dev.testing import ShadowQ
+from tests.certificates import certify, make_authority
 from tests.contrib.conftest import WAIT_S, queues_at
 from tests.silent_relay import SilentRelay
 from tests.waiting import wait_for
@@ -80,6 +82,33 @@ def test_a_connection_is_abandoned_while_it_is_made(relay: SilentRelay, phase: s
         connections.failover.should_leave = lambda index: bool(connections.failover.problem(index))
         with pytest.raises(AttemptError, match="silent"):
             connections.post(Attempt(0, time.monotonic()), {}, b"", NEVER_S, HangUp())
+
+
+def test_an_abandoned_tls_connection_does_not_break_the_next(tmp_path: Path) -> None:
+    make_authority(tmp_path)
+    certify(tmp_path, "manager")
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "manager.pem", tmp_path / "manager.key")
+    abandoned, following = (_Request("GET", "/", b"", {}) for _ in range(2))
+
+    def serve(listener: socket.socket) -> None:
+        with tls.wrap_socket(listener.accept()[0], server_side=True) as healthy:
+            healthy.recv(1000)
+            healthy.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+            with tls.wrap_socket(listener.accept()[0], server_side=True) as silent:
+                silent.recv(1000)
+                abandoned.abandon("silent")
+                healthy.recv(1000)  # No answer comes, so the client's read has to wait.
+                healthy.recv(1000)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(1) as server:
+        server.submit(serve, listener)
+        connections = Connections([listener.getsockname()] * 2, ssl.create_default_context(cafile=tmp_path / "ca.pem"))
+        connections._exchange(1, following, WAIT_S, HangUp())
+        with pytest.raises(ConnectionAbortedError):
+            connections._exchange(0, abandoned, WAIT_S, HangUp())
+        with pytest.raises(TimeoutError):
+            connections._exchange(1, following, 0.1, HangUp())
 
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
