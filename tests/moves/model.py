@@ -327,10 +327,8 @@ class Model:
         known = [one for one in self.stays if not one.end and one.row is not None]
         expected = [one for one in self.stays if not one.end and one.row is None]
         missing = [one for one in known if not _find_again(one, strangers[one.queue])]
-        for place, stay in enumerate(expected):
-            rows, later = strangers[stay.queue], (one for one in expected[place + 1 :] if one.queue is stay.queue)
-            owed = sum(one.send.body == stay.send.body and not one.is_optional for one in later) * stay.is_optional
-            if sum(row["body"] == stay.send.body for row in rows.values()) > owed and _find_new(stay, rows):
+        for stay in expected:
+            if _find_new(stay, strangers[stay.queue]):
                 continue
             dead = strangers.get(stay.queue.dead, {}).values()
             if stay.is_optional and not any(row["body"] == stay.send.body for row in dead):

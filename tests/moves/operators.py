@@ -360,7 +360,7 @@ def copy(world, number, queue, into, *, body="", only_group="", **manner):
         expected.append(
             world.arrive(Copy(stay.send, set(stay.copy.waived)), into, "copy", stay, is_optional=is_optional)
         )
-        expected[-1].waives = done.waived
+        expected[-1].waives = done.waived | (_waived_for_twins(world, stay) - {"order"} if is_optional else set())
     _check_count(world, "copy", done, expected)
 
 
