@@ -269,6 +269,8 @@ class Model:
     def end(self, stay, how):
         stay.end, stay.ended_s = how, self.now()
         self.reached[f"end: {how}"] += 1
+        for child in self.tasks(stay.queue) if how == "failed" and stay.queue.fifo else ():
+            child.is_orphan |= stay.send in child.unmet  # It fails in its turn, even if this one returns behind it.
         if how == "done":
             for child in self.stays:
                 if child.queue is stay.queue:
