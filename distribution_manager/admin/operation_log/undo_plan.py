@@ -408,9 +408,9 @@ class Survey:
                     self._standing_of(one, step) is _Standing.DEAD_LETTER for one in parents
                 )
             elif waits := self._waits_of(task_id):
-                standing = _Standing.DONE if step.was_handled and step.standing not in _IN_QUEUE else step.standing
-                dependents[standing].append(task_id)
-                if standing is not _Standing.DONE:  # A dead letter or a moved task may return.
+                is_done = step.was_handled and step.standing not in _IN_QUEUE
+                dependents[_Standing.DONE if is_done else step.standing].append(task_id)
+                if not is_done:  # A dead letter or a moved task may return.
                     self.waits[step.where[0]].setdefault(step.group, []).extend(waits)
         self.counts.dependents = len(dependents[_Standing.DONE])
         self.counts.dependent_ids = dependents[_Standing.DONE][:DEPENDENTS_NAMED_MAX]
