@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING
 from distribution_manager.core.etcd.transactions import Outcome, Put, Transaction
 from tests.cluster.etcd_client import Answer, EtcdClient
 from tests.cluster.loop import MS, SECOND
+from tests.simulation.history import ETCD
 
 if TYPE_CHECKING:
     from tests.simulation.manager_process import ManagerProcess
 
-ETCD = "etcd"
 CALL_US = 2 * SECOND
 """The timeout of a call."""
 

@@ -1,12 +1,25 @@
-"""What all faults share: how they are undone, and how links are cut."""
+"""What all faults share: what they reach, how they are undone, and how links are cut.
+
+Model: a *link* joins a manager with a node, or with etcd. A fault excuses only what depends on a link that it reaches:
+
+    a crash, a pause, a disk or a clock    all links of that process
+    a cut, loss, delay, stall or reset     the links among its ways, in either direction
+    an outage of etcd, a lease that ends   the link to etcd, of all managers or of that one
+    a restore of etcd                      all links, at the time of the restore
+    a planned move, a drain, a busy node   the links of the processes concerned, but harmlessly
+    anything else                          nothing
+
+Through a node, it reaches only the shards that have a replica there: see checkers/takeovers.py.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from itertools import product
 from typing import TYPE_CHECKING
 
-from tests.simulation.etcd_front import ETCD
-from tests.simulation.history import Disturbance
+from tests.simulation.history import ETCD, Disturbance
 from tests.simulation.manager_process import ManagerProcess
 from tests.simulation.node_process import NodeProcess
 
@@ -19,21 +32,41 @@ class FaultBase:
         self.world = world
         self.happened: dict[str, int] = {}
         """The number of faults that happened, by kind."""
-        self.victims: list[str] = []
-        """Processes that were crashed, paused or cut off."""
-        self.cut_from_etcd: list[str] = []
-        """Managers that were cut off from etcd alone. They could change no attributes."""
         self._undo_by_number: dict[int, Callable[[], None]] = {}
         """How to undo each fault that has begun, by the fault's number."""
         self._noted: dict[int, Disturbance] = {}
+        self._reached: set[tuple[str, str]] = set()
+        """The links that the fault which now begins has reached."""
 
-    def _note(self, hidden: Iterable[str], numbers: Iterable[int], *, harmless: bool = False) -> None:
-        """Enters a fault into the history. It lasts until its parts with these numbers are undone."""
-        world = self.world
-        managers = frozenset(world.managers.keys() & hidden)
-        disturbance = Disturbance(world.loop.now_us, world.loop.now_us, managers, harmless)
-        world.history.faults.append(disturbance)
-        self._noted |= dict.fromkeys(numbers, disturbance)
+    @contextmanager
+    def noted(self, *, harmless: bool = False) -> Iterator[None]:
+        """Enter what the block does into the history, as one fault. It lasts until all its parts are undone."""
+        earlier, self._reached = set(self._undo_by_number), set()
+        yield
+        if self._reached:
+            now_us = self.world.loop.now_us
+            disturbance = Disturbance(now_us, now_us, frozenset(self._reached), harmless)
+            self.world.history.faults.append(disturbance)
+            self._noted |= dict.fromkeys(self._undo_by_number.keys() - earlier, disturbance)
+
+    def _links(self) -> Iterator[tuple[str, str]]:
+        return product(self.world.managers, (*self.world.nodes, ETCD))
+
+    def _reach(self, *names: str) -> None:
+        """The fault reaches all links of these processes, or of etcd."""
+        self._reached |= {link for link in self._links() if not set(link).isdisjoint(names)}
+
+    def _reach_ways(self, ways: Iterable[tuple[str, str]]) -> None:
+        """Any manager may depend on any member of etcd."""
+        both_ways = {link for way in ways for link in (way, way[::-1])}
+        self._reached |= both_ways.intersection(self._links())
+        if any(source.startswith(f"{ETCD}.") for source, _ in both_ways):
+            self._reach_etcd()
+
+    def _reach_etcd(self) -> None:
+        """Where calls must succeed, no trouble of etcd itself excuses anything (P7)."""
+        if not self.world.plan.promises_success:
+            self._reach(ETCD)
 
     def _lasting(self, lasts_us: float, undo: Callable[[], None]) -> None:
         """Undoes a fault after this time, or earlier if all faults end."""
@@ -51,6 +84,11 @@ class FaultBase:
     def _count(self, kind: str) -> None:
         self.happened[kind] = self.happened.get(kind, 0) + 1
 
+    def _crash(self, process: NodeProcess | ManagerProcess) -> Callable[[], None]:
+        self._reach(process.name)
+        process.crash()
+        return self._restart(process)
+
     def _restart(self, process: NodeProcess | ManagerProcess) -> Callable[[], None]:
         def undo() -> None:
             if not process.alive and not (isinstance(process, NodeProcess) and (process.dead or process.lost)):
@@ -61,7 +99,7 @@ class FaultBase:
     def _pause(self, process: NodeProcess | ManagerProcess) -> Callable[[], None] | bool:
         if not process.alive or process.paused:
             return False
-        self.victims.append(process.name)
+        self._reach(process.name)
         process.pause()
         return process.resume
 
@@ -69,11 +107,11 @@ class FaultBase:
         return [*self.world.processes, ETCD]
 
     def _cut(self, ways: list[tuple[str, str]]) -> Callable[[], None]:
+        self._reach_ways(ways)
         self.world.network.cut_ways(ways)
         return lambda: self.world.network.restore_ways(ways)
 
     def _cut_from_etcd(self, manager: str) -> Callable[[], None]:
-        self.cut_from_etcd.append(manager)
         return self._cut([(manager, ETCD), (ETCD, manager)])
 
     def _cut_apart(self, some: Iterable[str]) -> Callable[[], None]:

@@ -24,6 +24,7 @@ from distribution_manager.core.quorum import quorum
 from shadow_nodes.core.integrity.scrub import Scrub
 from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
 from tests.cluster.loop import MS, SECOND
+from tests.simulation.history import ETCD
 from tests.simulation.manager_process import ManagerProcess
 from tests.simulation.node_process import NodeProcess
 from tests.simulation.outages.faults import OutageFaults
@@ -37,10 +38,7 @@ if TYPE_CHECKING:
 
 BEYOND_MS = 60_000
 """A clock that jumps this far is wrong by more than CLOCK_SKEW_MAX_MS."""
-HARMLESS_KINDS = frozenset(
-    {*PLANNED_KINDS, *LOAD_KINDS, "finish_upgrade", "read_operations", "factor", "compact"}
-    | {"evacuation", "cancelled_evacuation", "wavering", "etcd_leader_moved", "mid_delegation", "flood"}
-)
+HARMLESS_KINDS = frozenset({*PLANNED_KINDS, *LOAD_KINDS, "evacuation", "cancelled_evacuation"})
 """These make no owner look gone."""
 SHORT_PAUSE_US = 200 * MS
 """Nor does a shorter pause of one process: nodes wait longer for a pulse."""
@@ -55,24 +53,17 @@ class Faults(OutageFaults, ShardFaults):
             world.loop.later(fault.at_us, self._begin, fault)
 
     def _begin(self, fault: Fault) -> None:
-        random = Random(fault.pick)
-        victims, cut_off, earlier = len(self.victims), len(self.cut_from_etcd), set(self._undo_by_number)
-        undo = getattr(self, f"_{fault.kind}")(random, fault)
-        if undo is False:
-            return
-        self._count(fault.kind)
-        self.world.traced("fault", fault.kind, [fault])
-        if undo is not None:
-            self._lasting(fault.lasts_us, undo)
-        hit = self.victims[victims:] + self.cut_from_etcd[cut_off:]
-        hidden = hit if self.world.plan.promises_success else self.world.managers
-        harmless = fault.kind in HARMLESS_KINDS
         brief = fault.kind.endswith("_pause") and fault.lasts_us < SHORT_PAUSE_US
-        self._note(() if harmless or brief else hidden, self._undo_by_number.keys() - earlier, harmless=harmless)
+        with self.noted(harmless=brief or fault.kind in HARMLESS_KINDS):
+            undo = getattr(self, f"_{fault.kind}")(Random(fault.pick), fault)
+            if undo is False:
+                return
+            self._count(fault.kind)
+            self.world.traced("fault", fault.kind, [fault])
+            if undo is not None:
+                self._lasting(fault.lasts_us, undo)
 
     def end_all(self) -> None:
-        if not self.world.plan.promises_success:  # processes start, and clocks are set right
-            self._note(self.world.managers, ())
         for number in list(self._undo_by_number):
             self._end(number)
         self._undo_drains()
@@ -80,12 +71,15 @@ class Faults(OutageFaults, ShardFaults):
         self.world.etcd_factor = 1.0
         for node in self.world.node_list:
             node.set_disk("ok")
-        for process in self.world.processes.values():
-            if not process.alive and not (isinstance(process, NodeProcess) and process.dead):
-                process.start()
-            process.resume()
-            if abs(process.clock.offset_ms) > self.world.plan.skew_ms:
-                process.clock.offset_ms = 0
+        with self.noted():
+            for process in self.world.processes.values():
+                if not process.alive and not (isinstance(process, NodeProcess) and process.dead):
+                    self._reach(process.name)
+                    process.start()
+                process.resume()
+                if abs(process.clock.offset_ms) > self.world.plan.skew_ms:
+                    self._reach(process.name)
+                    process.clock.offset_ms = 0
         if set_ms := sum(step_ms for _, step_ms in self.world.history.clock_steps):
             self.world.history.clock_steps.append((self.world.loop.now_us, -set_ms))
 
@@ -102,18 +96,13 @@ class Faults(OutageFaults, ShardFaults):
         node = self._node(random, fault.regions)
         if not node.alive:
             return False
-        node.crash()
-        return self._restart(node)
+        return self._crash(node)
 
     def _isolate_node(self, random: Random, fault: Fault) -> Callable[[], None]:
-        return self._cut_off(self._node(random).name)
+        return self._cut_apart([self._node(random).name])
 
     def _isolate_manager(self, random: Random, fault: Fault) -> Callable[[], None]:
-        return self._cut_off(self._manager(random).name)
-
-    def _cut_off(self, one: str) -> Callable[[], None]:
-        self.victims.append(one)
-        return self._cut_apart([one])
+        return self._cut_apart([self._manager(random).name])
 
     # --- processes -------------------------------------------------------------------------------------------------
 
@@ -121,15 +110,13 @@ class Faults(OutageFaults, ShardFaults):
         node = self._node(random)
         if not node.alive:
             return False
-        node.crash()
+        restart = self._crash(node)
         if random.random() < 0.1:
             self.world.coverage.reach("all nodes lose power")
             for other in self.world.node_list:
                 if other.alive:
-                    other.crash()
-                    self._undo_by_number[self.world.number()] = self._restart(other)
-                    self.world.loop.later(fault.lasts_us + 1, self._restart(other))
-        return self._restart(node)
+                    self._lasting(fault.lasts_us + 1, self._crash(other))
+        return restart
 
     def _node_pause(self, random: Random, fault: Fault) -> Callable[[], None] | bool:
         return self._pause(self._node(random, fault.regions))
@@ -141,9 +128,7 @@ class Faults(OutageFaults, ShardFaults):
         manager = self._manager(random)
         if not manager.alive:
             return False
-        self.victims.append(manager.name)
-        manager.crash()
-        return self._restart(manager)
+        return self._crash(manager)
 
     def _manager_promote(self, random: Random, fault: Fault) -> bool | None:
         """An operator moves the primary and the owner of a shard. This is no fault, but may come at a bad moment."""
@@ -155,10 +140,14 @@ class Faults(OutageFaults, ShardFaults):
         node = random.choice(owners[shard].record.replicas).node
         is_refused = manager.promote(shard, node, change_reasons.BY_HAND) != ""
         self.world.coverage.reach("an operator's promotion is refused", is_refused)
-        return False if is_refused else None
+        if is_refused:
+            return False
+        self._reach(manager.name)
+        return None
 
     def _node_slow_disk(self, random: Random, fault: Fault) -> Callable[[], None]:
         node = self._node(random)
+        self._reach(node.name)
         node.fsync_factor = random.choice((10, 100, 1_000))
 
         def undo() -> None:
@@ -169,6 +158,7 @@ class Faults(OutageFaults, ShardFaults):
     def _node_full(self, random: Random, fault: Fault) -> Callable[[], None]:
         """A node's disk becomes nearly full. Half the time it then becomes full, with its reserve used up."""
         node = self._node(random)
+        self._reach(node.name)
         node.set_disk("low")
         if random.random() < 0.5:
             self.world.loop.later(fault.lasts_us * random.random(), self._fill_up, node)
@@ -184,6 +174,7 @@ class Faults(OutageFaults, ShardFaults):
         count = len(self.world.node_list)
         nodes = random.sample(self.world.node_list, random.randint(count // 2, count))
         for node in nodes:
+            self._reach(node.name)
             node.set_disk(random.choice(("low", "low", "full")))
 
         def undo() -> None:
@@ -239,24 +230,28 @@ class Faults(OutageFaults, ShardFaults):
         manager = self._manager(random)
         if not manager.alive:
             return False
+        self._reach(manager.name)
         manager.input_now(manager.offer_shards)
         return None
 
     def _drain(self, random: Random, fault: Fault) -> Callable[[], None] | bool:
         """An operator drains a node or a region, or evacuates it, and ends that later."""
         region = random.choice(self.world.plan.regions)
-        key = random.choice((region_drain_key(region), node_drain_key(self._node(random).name)))
-        return self._mark(key, Drain(evacuate=fault.pick % 2 == 1))
+        node = self._node(random).name
+        in_region = [one.name for one in self.world.processes.values() if one.region == region]
+        key, names = random.choice(((region_drain_key(region), in_region), (node_drain_key(node), [node])))
+        return self._mark(key, Drain(evacuate=fault.pick % 2 == 1), *names)
 
     def _cancelled_evacuation(self, random: Random, fault: Fault) -> Callable[[], None] | bool:
         """An operator evacuates a node with a shadow, and thinks better of it."""
         found = self._follower(random)
-        return found is not None and self._mark(node_drain_key(found[1].name), Drain(evacuate=True))
+        return found is not None and self._mark(node_drain_key(found[1].name), Drain(evacuate=True), found[1].name)
 
-    def _mark(self, key: str, drain: Drain) -> Callable[[], None] | bool:
+    def _mark(self, key: str, drain: Drain, *names: str) -> Callable[[], None] | bool:
         cluster = self.world.cluster
         if not cluster.available:
             return False
+        self._reach(*names)
         cluster.transact(Transaction([], [Put(key, encode_record(drain))]))
 
         def undo() -> None:
@@ -278,6 +273,7 @@ class Faults(OutageFaults, ShardFaults):
 
     def _busy(self, random: Random, fault: Fault) -> Callable[[], None]:
         node = self._node(random)
+        self._reach(node.name)
         node.set_cpu(0.95)
         return lambda: node.set_cpu(0.1)
 
@@ -299,14 +295,14 @@ class Faults(OutageFaults, ShardFaults):
         return self._cut([(a, b) for a in names for b in names if a in side and b not in side])
 
     def _isolate(self, random: Random, fault: Fault) -> Callable[[], None]:
-        return self._cut_off(random.choice(self._names()))
+        return self._cut_apart([random.choice(self._names())])
 
     def _owner_cut(self, random: Random, fault: Fault) -> bool | None:
         """An owner reaches only its clients, for so long that it is replaced. It may not notice that."""
         owners = [manager for manager in self.world.manager_list if manager.alive and manager.owners]
         if not owners:
             return False
-        self._lasting(random.uniform(3, 8) * SECOND, self._cut_off(random.choice(owners).name))
+        self._lasting(random.uniform(3, 8) * SECOND, self._cut_apart([random.choice(owners).name]))
         return None
 
     def _mid_delegation(self, random: Random, fault: Fault) -> None:
@@ -344,6 +340,7 @@ class Faults(OutageFaults, ShardFaults):
         some = random.sample(names, random.randint(1, 2))
         ways = [(a, b) for a in names for b in names if a in some or b in some]
         factor = random.choice((5, 30, 200))
+        self._reach_ways(ways)
         slow = self.world.network.slow
         for way in ways:
             slow[way] = factor
@@ -358,6 +355,7 @@ class Faults(OutageFaults, ShardFaults):
         connections = list(self.world.network.connections.values())
         if connections:
             for connection in random.sample(connections, random.randint(1, max(1, len(connections) // 3))):
+                self._reach_ways([(connection.dialler.name, connection.listener.name)])
                 connection.reset()
 
     def _stall(self, random: Random, fault: Fault) -> Callable[[], None]:
@@ -365,6 +363,7 @@ class Faults(OutageFaults, ShardFaults):
         connections = list(self.world.network.connections.values())
         chosen = random.sample(connections, min(len(connections), random.randint(1, max(1, len(connections) // 3))))
         for connection in chosen:
+            self._reach_ways([(connection.dialler.name, connection.listener.name)])
             connection.stalled = True
 
         def undo() -> None:
@@ -383,10 +382,12 @@ class Faults(OutageFaults, ShardFaults):
         cluster = self.world.cluster
         if not cluster.available:
             return False
+        self._reach_etcd()
         cluster.set_available(False)
         return lambda: cluster.set_available(True, self.world.loop.now_us // MS)
 
     def _etcd_slow(self, random: Random, fault: Fault) -> Callable[[], None]:
+        self._reach_etcd()
         self.world.etcd_factor = random.choice((10, 100, 300))
 
         def undo() -> None:
@@ -395,6 +396,7 @@ class Faults(OutageFaults, ShardFaults):
         return undo
 
     def _etcd_loss(self, random: Random, fault: Fault) -> Callable[[], None]:
+        self._reach_etcd()
         self.world.etcd_loss = random.choice((0.1, 0.5))
 
         def undo() -> None:
@@ -427,11 +429,12 @@ class Faults(OutageFaults, ShardFaults):
             self._count(kind)
             self.before_restore = now
             self.planned_before_restores += [(shard, record) for shard, record in first.items() if shard not in now]
+            with self.noted():
+                self._reach(*(() if world.plan.promises_success else world.managers))
             cluster.restore(backup)
             if random.random() < 0.5:
                 for manager in world.manager_list:
                     if manager.alive:
-                        self.victims.append(manager.name)
                         manager.crash()
                         world.loop.later(random.uniform(0.1, 2) * SECOND, self._restart(manager))
 
@@ -462,6 +465,8 @@ class Faults(OutageFaults, ShardFaults):
         manager = self._manager(random)
         if not manager.alive or manager.etcd.lease is None:
             return False
+        if not self.world.plan.promises_success:
+            self._reach_ways([(manager.name, ETCD)])
         self.world.cluster.expire(manager.etcd.lease)
         return None
 
@@ -486,6 +491,7 @@ class Faults(OutageFaults, ShardFaults):
         """A clock jumps within the skew of this run. For one process at a time it may jump far beyond that."""
         processes = list(self.world.processes.values())
         process = random.choice(processes)
+        self._reach(process.name)
         if random.random() < 0.5 and self.beyond in {"", process.name}:
             self.beyond = process.name
             process.clock.offset_ms = random.choice((-BEYOND_MS, BEYOND_MS))
@@ -514,6 +520,7 @@ class Faults(OutageFaults, ShardFaults):
 
     def _clocks_set(self, random: Random, fault: Fault) -> None:
         """All Unix clocks are set by the same time: one wrong source of time served them all."""
+        self._reach(*self.world.processes)
         set_ms = random.choice((-BEYOND_MS, BEYOND_MS))
         for process in self.world.processes.values():
             process.clock.offset_ms += set_ms

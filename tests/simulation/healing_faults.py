@@ -56,7 +56,7 @@ class HealingFaults(FaultBase):
             node.lost = True
         if after == "never" and self.world.plan.heal_after_ms and self._spare():
             node.dead = True
-        node.crash()
+        self._crash(node)
 
         def undo() -> None:
             if node.alive or node.dead:
@@ -81,9 +81,10 @@ class HealingFaults(FaultBase):
             return
         if self.can_lose(node):
             self._count("set_back")
-            node.crash()
-            node.lost = True
-            self._lasting(SET_BACK_US / 2, lambda: node.set_back(copy))
+            with self.noted():
+                self._crash(node)
+                node.lost = True
+                self._lasting(SET_BACK_US / 2, lambda: node.set_back(copy))
 
     def _spare(self) -> bool:
         """Whether every queue can still have all its replicas with one node less."""

@@ -11,6 +11,7 @@ import msgspec
 from shadowq.protocol.tasks import Status
 
 MessageId = tuple[int, int, int]
+ETCD = "etcd"
 
 
 class SentMessage(msgspec.Struct, frozen=True):
@@ -99,18 +100,20 @@ class Takeover(msgspec.Struct, frozen=True):
     """The former owner has appended nothing, and the new lock skips epochs: see Takeover._skips_epochs in the core."""
     retries: bool = False
     """The former owner has appended nothing, and etcd has not answered its lock, or a claim has outbid it."""
-    vital_nodes: tuple[str, ...] = ()
-    """The replicas, if they are so few that a quorum needs each."""
+    unregistered: bool = False
+    """The former owner is missing from etcd's registry."""
+    nodes: tuple[str, ...] = ()
+    """The shard's replicas."""
 
 
 class Disturbance(msgspec.Struct):
-    """A fault or a planned move. ``managers``: those that may look gone because of it."""
+    """A fault or a planned move. ``links``: each (manager, node or ETCD) that it reaches, as fault_base.py defines."""
 
     began_us: int
     ended_us: int
-    managers: frozenset[str] = frozenset()
+    links: frozenset[tuple[str, str]] = frozenset()
     harmless: bool = False
-    """It delays no message between a manager and a node."""
+    """It makes no manager look gone."""
 
 
 class Lapse(msgspec.Struct, frozen=True):

@@ -166,8 +166,8 @@ class NodeProcess(Node):
         world, down_us = self.world, int(self.world.random.uniform(0.2, 2) * SECOND)
         world.loop.later(down_us, self._start_again)
         if not world.plan.promises_success:
-            now_us = world.loop.now_us
-            world.history.faults.append(Disturbance(now_us, now_us + down_us, frozenset(world.managers), False))
+            now_us, links = world.loop.now_us, frozenset((manager, self.name) for manager in world.managers)
+            world.history.faults.append(Disturbance(now_us, now_us + down_us, links))
 
     def _start_again(self) -> None:
         if not (self.alive or self.lost or self.dead):

@@ -13,9 +13,8 @@ from collections import Counter
 from typing import TYPE_CHECKING, NamedTuple
 
 from distribution_manager.core.consensus.takeover import EPOCHS_SKIPPED
-from distribution_manager.core.etcd.records import ManagerProcess, ShardRecord, decode_record
+from distribution_manager.core.etcd.records import ManagerProcess, ShardRecord, decode_record, manager_key
 from distribution_manager.core.etcd.transactions import Put, Transaction
-from distribution_manager.core.quorum import quorum
 from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS
 from shadowq.protocol.node_messages import Token
 from tests.cluster.loop import SECOND
@@ -152,10 +151,8 @@ class Owners:
         outbid = any(one and before.token.epoch < one.promised.epoch < holder.token.epoch for one in replicas)
         retries = unused and (before.token in self._unanswered or outbid)
         nodes = tuple(record.nodes) if (record := world.records().get(shard)) else ()
-        vital = nodes if quorum(len(nodes)) == len(nodes) else ()
-        takeover = Takeover(
-            world.loop.now_us, shard, holder.process.manager, former.name, runs, offered, doubted, skips, retries, vital
-        )
+        facts = runs, offered, doubted, skips, retries, manager_key(former.name) not in world.cluster._items, nodes
+        takeover = Takeover(world.loop.now_us, shard, holder.process.manager, former.name, *facts)
         world.history.takeovers.append(takeover)
         if world.patience and not offered:
             world.patience.taken(shard, takeover.manager, former.name)

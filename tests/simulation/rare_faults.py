@@ -72,8 +72,9 @@ class RareFaults(SharedFaults):
             if self.world.working and replaced and victim.alive and self.can_lose(victim):
                 self._count("deserted")
                 victim.lost = True
-                victim.crash()
-                self._lasting(random.uniform(1, 4) * SECOND, self._cut_apart({*small, victim.name}))
+                with self.noted():
+                    self._crash(victim)
+                    self._lasting(random.uniform(1, 4) * SECOND, self._cut_apart({*small, victim.name}))
                 victim.replace_store()
                 victim.start()
 
@@ -92,6 +93,7 @@ class RareFaults(SharedFaults):
         if found is None:
             return False
         shard, _, link = found
+        self._reach_ways([(link.dialler.name, link.listener.name)])
         link.stalled = True
         self.world.loop.later(400 * MS, self._resize, shard, -1)
         self.world.loop.later(random.uniform(4.8, 5.8) * SECOND, self._resize, shard, 1)
@@ -118,7 +120,9 @@ class RareFaults(SharedFaults):
         ]
         if random.random() < 0.5:
             stalled = []
+        self._reach(node.name)
         for connection in stalled:
+            self._reach_ways([(connection.dialler.name, connection.listener.name)])
             connection.stalled = True
         self.world.loop.later(random.uniform(50, 400) * MS, link.reset)
         self.world.loop.later(random.uniform(400, 700) * MS, self._resize, shard, -1)

@@ -68,6 +68,7 @@ class SharedFaults(HealingFaults):
         watch = self.world.watch
         if watch.next_entry_fails or watch.failing_entries:
             return False
+        self._reach(*self.world.nodes)
         watch.next_entry_fails = True
 
         def undo() -> None:
@@ -78,7 +79,8 @@ class SharedFaults(HealingFaults):
 
         def start_again(node: NodeProcess) -> None:
             if node.alive:
-                node.crash()
+                with self.noted():
+                    self._crash(node)
                 node.start()
 
         return undo

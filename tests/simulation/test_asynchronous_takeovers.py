@@ -76,8 +76,9 @@ class BrokenLinks(Script):
             self.loop.later(BEGIN_US + from_ms * MS, self._break, between([manager], [node]), to_ms - from_ms, resets)
 
     def _break(self, ways, lasts_ms, resets):
-        self.faults._lasting(lasts_ms * MS, (self.faults._reset_and_cut if resets else self.faults._cut)(list(ways)))
-        self.faults._note(self.managers, set(self.faults._undo_by_number))
+        cut = self.faults._reset_and_cut if resets else self.faults._cut
+        with self.faults.noted():
+            self.faults._lasting(lasts_ms * MS, cut(list(ways)))
 
 
 @pytest.mark.parametrize("is_planted", [False, True])
@@ -165,15 +166,14 @@ class Steps(ClientsEverywhere):
             self.loop.later(BEGIN_US + at_ms * MS, self._begin, *step)
 
     def _begin(self, lasts_ms, method, *arguments):
-        self.faults._lasting(lasts_ms * MS, getattr(self, method)(*arguments))
-        self.faults._note(self.managers, set(self.faults._undo_by_number))
+        with self.faults.noted():
+            self.faults._lasting(lasts_ms * MS, getattr(self, method)(*arguments))
 
     def lose_etcd(self, manager):
         return self.faults._cut_from_etcd(manager)
 
     def restart(self, name):
-        self.processes[name].crash()
-        return self.faults._restart(self.processes[name])
+        return self.faults._crash(self.processes[name])
 
     def wipe(self, node):
         restart = self.restart(node)
@@ -181,8 +181,7 @@ class Steps(ClientsEverywhere):
         return restart
 
     def freeze(self, name):
-        self.processes[name].pause()
-        return self.processes[name].resume
+        return self.faults._pause(self.processes[name])
 
     def cut(self, name, others):
         return self.faults._cut(list(between([name], others.split())))

@@ -32,7 +32,7 @@ from tests.simulation.asynchronous.takeovers import PatientTakeovers
 from tests.simulation.bounds import bounds
 from tests.simulation.chance import Chance
 from tests.simulation.checkers import check_all
-from tests.simulation.checkers.takeovers import check_takeovers
+from tests.simulation.checkers.takeovers import AFTERMATH_US, check_takeovers
 from tests.simulation.claims import Claims
 from tests.simulation.clients import Client
 from tests.simulation.coverage import Coverage
@@ -41,7 +41,7 @@ from tests.simulation.faults import Faults
 from tests.simulation.flows.clients import FlowClient
 from tests.simulation.flows.flows import Flows
 from tests.simulation.flows.payloads import scaled_bounds
-from tests.simulation.history import History, Op, QueueFacts
+from tests.simulation.history import ETCD, History, Op, QueueFacts
 from tests.simulation.idle_queues import IdleQueues
 from tests.simulation.manager_process import ManagerProcess
 from tests.simulation.node_process import NodeProcess
@@ -374,7 +374,6 @@ class World(Chance):
         violations += self.pauser.judge() if self.pauser else []
         if self.plan.promises_success:
             dropped = {op.queue for op in self.history.of("drop")}
-            victims = self.faults.victims if hasattr(self, "faults") else []
             violations += [
                 ("availability", f"{op.kind} {op.number} of {op.client} by {op.manager} {op.status} after {us / 1e6} s")
                 for op in self.history.ops
@@ -382,9 +381,9 @@ class World(Chance):
                 and (op.status == "unknown" or self._wrongly_refused(op))
                 and op.queue not in dropped
                 and not op.abandoned
-                and op.manager not in victims
+                and not self._was_cut_off(op, ETCD, *self.nodes)
                 and op.kind != "pause"  # it needs etcd, and a restored one refuses it for a while
-                and not (op.kind == "configure" and op.manager in self.faults.cut_from_etcd)
+                and not (op.kind == "configure" and self._was_cut_off(op, ETCD))
             ][:5]
         faults = self.faults.happened if hasattr(self, "faults") else {}
         faults |= self._layouts.steps if self._layouts else {}
@@ -422,6 +421,14 @@ class World(Chance):
         findings, reached = check_tasks(self.history, logs, self.plan, self._closer.calm_us)
         self._reached = reached if self.plan.workflows else {}
         return findings
+
+    def _was_cut_off(self, op: Op, *peers: str) -> bool:
+        """Whether one fault has reached the links of the call's manager to all these peers, at the time of the call."""
+        return any(
+            fault.began_us <= op.completed_us and op.invoked_us <= fault.ended_us + AFTERMATH_US
+            for fault in self.history.faults
+            if not fault.harmless and all((op.manager, peer) in fault.links for peer in peers)
+        )
 
     def _wrongly_refused(self, op: Op) -> bool:
         """Only a queue that is created now or anew may be missing, and only sends may lack room."""

@@ -1,15 +1,23 @@
 """A shard changes its owner only for a reason. A needless takeover loses nothing, but clients wait for it.
 
-Model: a takeover is needless if the former owner runs, and nothing has disturbed it or asked it to go. Even with a
-reason, managers must not take a shard from each other faster than they can tell that an owner is silent.
+Model: if the former owner runs, a takeover needs one of these reasons. fault_base.py says which links a fault reaches.
+- Faults and late messages have left it no untouched links to a quorum of this shard's replicas.
+- The same holds for the owner that it has only just replaced: managers race for an orphan.
+- It has lost its lease, and a fault has reached its link to etcd.
+- It has offered the shard, and a fault or planned move has reached its link to a replica or to etcd.
+- It begins a new epoch itself, for a cause that ``Takeover`` names.
+Even so, managers must not take a shard from each other faster than they can tell that an owner is silent.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
+from itertools import pairwise
 
+from distribution_manager.core.limits import CLAIM_REPLICAS_MIN
+from distribution_manager.core.quorum import quorum
 from tests.cluster.loop import MS, SECOND
-from tests.simulation.history import Disturbance, History, Lapse, Takeover
+from tests.simulation.history import ETCD, Disturbance, History, Lapse, Takeover
 
 AFTERMATH_US = 5 * SECOND
 """For this long after a fault has ended, managers may still act on what they saw during it."""
@@ -17,7 +25,7 @@ SILENT_US = 1_500 * MS
 STORM_US = 1_500 * MS
 """About as long as it takes to suspect four owners, one after the other."""
 STORM_TAKEOVERS_MAX = 4
-"""Of one shard within STORM_US. Each fault or planned move that begins or ends then allows one more."""
+"""Of one shard within STORM_US. Each fault or move that reaches it, and begins or ends then, allows one more."""
 CALM_TAKEOVERS_MAX = 1
 """Of one shard for one fault, if faults come one at a time. Planned handoffs do not count."""
 
@@ -38,47 +46,61 @@ def _is_recent(disturbance: Disturbance | Lapse, takeover: Takeover) -> bool:
     return disturbance.began_us <= takeover.at_us <= disturbance.ended_us + AFTERMATH_US
 
 
-def _hides(disturbance: Disturbance, takeover: Takeover) -> bool:
-    """Whether it may have made the former owner look gone."""
-    return _is_recent(disturbance, takeover) and takeover.former in disturbance.managers
+def _reached(history: History, takeover: Takeover, manager: str, *, harmless: bool = False) -> set[str]:
+    """The peers to which recent faults have reached the manager's links. ``harmless``: planned moves count, too."""
+    faults = (one for one in history.faults if _is_recent(one, takeover) and (harmless or not one.harmless))
+    return {peer for one in faults for name, peer in one.links if name == manager}
+
+
+def _late(history: History, takeover: Takeover, manager: str, least_us: int = 0) -> set[str]:
+    """The shard's nodes that have recently missed the manager for at least this long."""
+    lapses = (one for one in history.lapses if one.manager == manager and one.ended_us - one.began_us >= least_us)
+    return {one.node for one in lapses if one.node in takeover.nodes and _is_recent(one, takeover)}
+
+
+def _is_hidden(history: History, takeover: Takeover, manager: str) -> bool:
+    """Whether the manager may have looked gone. A shard that cannot be claimed is not taken on suspicion."""
+    least_us = 0 if len(takeover.nodes) >= CLAIM_REPLICAS_MIN else SILENT_US
+    lost = _reached(history, takeover, manager) | _late(history, takeover, manager, least_us)
+    return bool(lost) and len(set(takeover.nodes) - lost) < quorum(len(takeover.nodes))
 
 
 def _was_late(history: History, takeover: Takeover) -> bool:
-    """Whether two nodes may have missed the former owner: one for a late message, the other for that or a fault."""
-    nodes = {lapse.node for lapse in history.lapses if lapse.manager == takeover.former and _is_recent(lapse, takeover)}
-    return len(nodes) + any(_is_recent(cause, takeover) for cause in history.faults if not cause.harmless) >= 2
+    """Whether late messages have helped to hide the former owner."""
+    return bool(_late(history, takeover, takeover.former)) and _is_hidden(history, takeover, takeover.former)
 
 
-def _lost_quorum(history: History, takeover: Takeover) -> bool:
-    """Whether lost packets alone have kept a vital node from the former owner for as long as counts as a failure."""
-    lapses = (one for one in history.lapses if one.manager == takeover.former and one.node in takeover.vital_nodes)
-    return any(_is_recent(one, takeover) and one.ended_us - one.began_us >= SILENT_US for one in lapses)
+def _has_reason(history: History, one: Takeover, previous: Takeover | None) -> bool:
+    concerned = _reached(history, one, one.former, harmless=True) & {*one.nodes, ETCD}
+    planned = one.offered and (history.moves_unasked or bool(concerned))
+    lost_lease = one.unregistered and ETCD in _reached(history, one, one.former)
+    missed_node = bool(_late(history, one, one.former))
+    begins_again = one.manager == one.former and (one.doubted or one.retries or (one.skips and missed_node))
+    races = previous is not None and not previous.offered and one.at_us - previous.at_us < STORM_US
+    hidden = _is_hidden(history, one, one.former) or (races and _is_hidden(history, one, previous.former))
+    return not one.former_runs or planned or lost_lease or begins_again or hidden
 
 
 def _without_reason(history: History, takeovers: list[Takeover]) -> str:
-    for one in takeovers:
-        planned = one.offered and (history.moves_unasked or any(_is_recent(cause, one) for cause in history.faults))
-        hidden = any(_hides(cause, one) for cause in history.faults) or _was_late(history, one)
-        hidden = hidden or _lost_quorum(history, one)
-        missed_node = any(lapse.manager == one.former and _is_recent(lapse, one) for lapse in history.lapses)
-        begins_again = one.manager == one.former and (one.doubted or one.retries or (one.skips and missed_node))
-        if one.former_runs and not (planned or hidden or begins_again):
+    for previous, one in pairwise([None, *takeovers]):
+        if not _has_reason(history, one, previous):
             return f"{one.manager} took it from {one.former} at {one.at_us / SECOND} s without a reason"
     return ""
 
 
 def _storm(history: History, takeovers: list[Takeover]) -> str:
-    changes_us = [at_us for one in history.faults for at_us in {one.began_us, one.ended_us}]
     for first in takeovers:
-        count = sum(first.at_us <= one.at_us < first.at_us + STORM_US for one in takeovers)
-        if count > STORM_TAKEOVERS_MAX + sum(abs(at_us - first.at_us) < STORM_US for at_us in changes_us):
-            return f"{count} takeovers within {STORM_US / SECOND} s from {first.at_us / SECOND} s on"
+        storm = [one for one in takeovers if first.at_us <= one.at_us < first.at_us + STORM_US]
+        links = {(name, peer) for one in storm for name in (one.manager, one.former) for peer in (*one.nodes, ETCD)}
+        changes_us = [at_us for one in history.faults if one.links & links for at_us in {one.began_us, one.ended_us}]
+        if len(storm) > STORM_TAKEOVERS_MAX + sum(abs(at_us - first.at_us) < STORM_US for at_us in changes_us):
+            return f"{len(storm)} takeovers within {STORM_US / SECOND} s from {first.at_us / SECOND} s on"
     return ""
 
 
 def _repeated(history: History, takeovers: list[Takeover]) -> str:
     for fault in history.faults if history.calm else ():
         count = sum(_is_recent(fault, one) and not one.offered and not _was_late(history, one) for one in takeovers)
-        if fault.managers and count > CALM_TAKEOVERS_MAX:
+        if not fault.harmless and count > CALM_TAKEOVERS_MAX:
             return f"{count} takeovers for the one fault at {fault.began_us / SECOND} s"
     return ""

@@ -72,9 +72,10 @@ class GrayWorld(World):
         self.traced("fault", gray.kind, [gray])
         self._amounts |= {(gray.kind, name): gray.amount for name in gray.processes}
         self.network.limits |= {(gray.kind, way): gray.amount for way in gray.ways}
-        earlier = set(faults._undo_by_number)
-        faults._lasting(left_us, self._lift)
-        faults._note(self.managers, faults._undo_by_number.keys() - earlier)
+        with faults.noted():
+            faults._reach(*gray.processes)
+            faults._reach_ways(gray.ways)
+            faults._lasting(left_us, self._lift)
         faults._count(gray.kind)
         if gray.kind == "cut":
             faults._lasting(left_us, faults._cut(list(gray.ways)))

@@ -88,6 +88,7 @@ class OutageFaults(RareFaults):
         return self._lose(self._ways(lambda *_: True), LIGHT_LOSS)
 
     def _lose(self, ways: Ways, share: float) -> Undo:
+        self._reach_ways(ways)
         loss = self.world.network.loss
         loss |= dict.fromkeys(ways, share)
 
@@ -107,6 +108,7 @@ class OutageFaults(RareFaults):
         return self._limit("firewall", [way for way in self._ways_of_region(random, fault) if random.random() < 0.5], 0)
 
     def _limit(self, kind: str, ways: Ways, amount: int) -> Undo:
+        self._reach_ways(ways)
         self.world.network.limits |= {(kind, way): amount for way in ways}
         return self.world.network.lift_limits
 
@@ -116,9 +118,8 @@ class OutageFaults(RareFaults):
 
         def flap() -> None:
             if world.working:
-                earlier = set(self._undo_by_number)
-                self._lasting(dark_us, self._cut(ways))
-                self._note(world.managers, self._undo_by_number.keys() - earlier)
+                with self.noted():
+                    self._lasting(dark_us, self._cut(ways))
 
         for after_us in range(0, fault.lasts_us, dark_us + back_us):
             world.loop.later(after_us, flap)
@@ -129,9 +130,8 @@ class OutageFaults(RareFaults):
         killed = [
             one for one in (*self.world.manager_list, *self.world.node_list) if one.region == region and one.alive
         ]
-        for process in killed:
-            process.crash()
-        undos = [*([self._stop_members([region])] if self.world.members else []), *map(self._restart, killed)]
+        restarts = [self._crash(process) for process in killed]
+        undos = [*([self._stop_members([region])] if self.world.members else []), *restarts]
 
         def undo() -> None:
             for start in undos:
@@ -146,6 +146,7 @@ class OutageFaults(RareFaults):
 
     def _owner_throttled(self, random: Random, fault: Fault) -> Undo:
         owner, pause_us = self._owner(random, fault), random.choice(AMOUNTS["throttled"]) * MS
+        self._reach(owner.name)
 
         def pause() -> None:
             if self.world.working and (resume := self._pause(owner)):
@@ -158,6 +159,7 @@ class OutageFaults(RareFaults):
     def _nodes_pause(self, random: Random, fault: Fault) -> Undo:
         """All nodes stall at once, so none has heard from any manager when it goes on."""
         for node in self.world.node_list:
+            self._reach(node.name)
             node.pause()
 
         def undo() -> None:
@@ -170,8 +172,8 @@ class OutageFaults(RareFaults):
         manager = self._owner(random, fault)
         if not manager.alive:
             return False
-        manager.crash()
-        self._lasting(random.uniform(10, 500) * MS, self._restart(manager))
+        restart = self._crash(manager)
+        self._lasting(random.uniform(10, 500) * MS, restart)
         return None
 
     def _owner_hidden(self, random: Random, fault: Fault) -> Undo:
@@ -185,6 +187,7 @@ class OutageFaults(RareFaults):
 
     def _stop_members(self, regions: list[str]) -> Undo:
         stopped = [member for region in regions if (member := self._members.by_region[region]).alive]
+        self._reach_etcd()
         for member in stopped:
             self._members.stop(member)
 
@@ -236,6 +239,7 @@ class OutageFaults(RareFaults):
         node = random.choice(aimed or self.world.node_list)
         mark = Put(node_drain_key(node.name), encode_record(Drain(evacuate=True)))
         self.world.cluster.transact(Transaction([], [mark]))
+        self._reach(node.name)
         return None
 
     def _disks_hang(self, random: Random, fault: Fault) -> Undo:
@@ -248,6 +252,7 @@ class OutageFaults(RareFaults):
         until_us = world.loop.now_us + min(fault.lasts_us, world.plan.load_us - fault.at_us)
         for node in world.node_list:
             if node.region in hit:
+                self._reach(node.name)
                 node.disk_hangs_until_us = max(node.disk_hangs_until_us, until_us)
         return lambda: None
 
@@ -256,7 +261,7 @@ class OutageFaults(RareFaults):
         node = random.choice(aimed or self.world.node_list)
         if not node.alive or not self.can_lose(node):
             return False
-        node.crash()
+        self._crash(node)
         node.replace_store()
         node.start()
         return None

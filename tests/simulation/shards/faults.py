@@ -45,5 +45,6 @@ class ShardFaults(FaultBase):
             for node in world.node_list:
                 node.fsync_factor = factor
 
+        self._reach(*world.nodes)
         slow_down(SECOND / world.plan.fsync_us)
         return lambda: slow_down(1.0)
