@@ -1,23 +1,11 @@
-"""Deliberate faults in the code. Each is put alone into a copy of the code, and the simulation must find it.
-
-python -m tests.simulation.mutations [--only WORD] [--seeds 400] prints a row for each fault: the first seed that
-fails, the check that failed, and the scenario scripts whose output has changed.
-"""
+"""Deliberate faults in the code, which the simulation must find. hunt.py runs them, one at a time."""
 
 from __future__ import annotations
-
-import argparse
-import os
-import re
-import subprocess
-import sys
-import tempfile
-import time
-from pathlib import Path
 
 from tests.simulation.asynchronous.mutations import ASYNC_MUTATIONS
 from tests.simulation.delegation_mutations import DELEGATION_MUTATIONS
 from tests.simulation.flows.mutations import FLOW_MUTATIONS
+from tests.simulation.hunt import main
 from tests.simulation.mutation import MANAGER, NODE, STORAGE, Mutation
 from tests.simulation.outages.mutations import CLAIM_MUTATIONS, VERDICT_MUTATIONS
 from tests.simulation.pause_mutations import PAUSE_MUTATIONS
@@ -26,8 +14,6 @@ from tests.simulation.shards.mutations import SHARD_MUTATIONS
 from tests.simulation.tasks.mutations import TASK_MUTATIONS
 from tests.simulation.topics.mutations import TOPIC_MUTATIONS
 from tests.simulation.undo_mutations import UNDO_MUTATIONS
-
-ROOT = Path(__file__).parents[2]
 
 MUTATIONS = (
     Mutation(
@@ -600,6 +586,14 @@ MUTATIONS = (
         "or (is_running_rival(env, shard, record, holder) and record.epoch > 3):",
         "none",
     ),
+    Mutation(
+        "takeovers: a manager that misses one node takes a shard from an owner that runs",
+        f"{MANAGER}/ownership.py",
+        "or is_running_rival(env, shard, record, holder):",
+        "or (is_running_rival(env, shard, record, holder) "
+        "and (record.epoch > 2 or len(env.links.nodes) != len(env.directory.nodes) - 1)):",
+        test="test_takeovers.py::test_no_shard_moves_when_one_node_is_down",
+    ),
     *CLAIM_MUTATIONS,
     *VERDICT_MUTATIONS,
     *TASK_MUTATIONS,
@@ -628,108 +622,5 @@ MUTATIONS = (
 )
 
 
-def apply(mutation: Mutation, root: Path) -> None:
-    for name, before, after in mutation.edits:
-        path = root / name
-        text = path.read_text()
-        count = text.count(before)
-        if count != 1:
-            raise ValueError(f"{mutation.name}: its text must occur once, but occurs {count} times in {name}")
-        path.write_text(text.replace(before, after))
-
-
-def copy_to(root: Path) -> None:
-    """Copies the last commit, so that changes in the working tree have no influence."""
-    archive = subprocess.run(
-        [
-            "git",
-            "archive",
-            "HEAD",
-            "shadowq",
-            "distribution_manager",
-            "shadow_nodes",
-            "tests/cluster",
-            "tests/simulation",
-            "tests/scenarios",
-            "tests/unit/distribution_manager/core/test_dead_letter_targets.py",
-            "tests/unit/shadow_nodes/storage/stored.py",
-        ],
-        cwd=ROOT,
-        capture_output=True,
-        check=True,
-    )
-    subprocess.run(["tar", "x", "-C", str(root)], input=archive.stdout, check=True)
-
-
-def _python(root: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, "-m", *arguments],
-        cwd=root,
-        env={**os.environ, "PYTHONPATH": str(root), "PYTHONSAFEPATH": "1"},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-
-
-def _hunt_by_test(mutation: Mutation, root: Path) -> str:
-    done = _python(root, "pytest", "-q", "--tb=short", f"tests/simulation/{mutation.test}")
-    error = re.search(r"^E +(.*)", done.stdout, re.MULTILINE)
-    if done.returncode != 1 or error is None:
-        return f"| {mutation.name} | not by its test | | | {done.stdout[-200:]!r}"
-    return f"| {mutation.name} | | | {mutation.test} | {error[1][:200].replace('|', '/')}"
-
-
-def hunt(mutation: Mutation | None, seeds: int, jobs: int) -> str:
-    """Returns a row of the table. ``mutation`` None: the unchanged code, which must not fail."""
-    with tempfile.TemporaryDirectory() as directory:
-        root = Path(directory)
-        copy_to(root)
-        if mutation is not None:
-            apply(mutation, root)
-        if mutation is not None and mutation.test:
-            return _hunt_by_test(mutation, root)
-        profile = "all" if mutation is None else mutation.profile
-        start = time.monotonic()
-        scripts = re.findall(r"^--- (\w+)\.txt", _python(root, "tests.scenarios").stdout, re.MULTILINE)
-        done = _python(root, "tests.simulation", f"--seeds=1-{seeds}", f"--jobs={jobs}", "--stop", "--profile", profile)
-    name = "none: the unchanged code" if mutation is None else mutation.name
-    match = re.search(r"seed (\d+): (?:invalid|unknown): ([^:]*): ([^\n]*)", done.stdout)
-    if match is None:
-        error = done.stderr[-200:].replace("\n", " ")
-        return f"| {name} | not in {seeds} seeds | | {', '.join(scripts)} | {error}"
-    seed = f"{match[1]} of `{profile}`"
-    detail = match[3][:70].replace("|", "/")
-    return f"| {name} | {seed} | {match[2]} | {', '.join(scripts)} | {detail}, {time.monotonic() - start:.0f} s"
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--only", default="", help="only faults with this text in their name")
-    parser.add_argument("--seeds", type=int, default=400)
-    parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1)
-    parser.add_argument(
-        "--check", action="store_true", help="only check that each fault still finds its place in the code"
-    )
-    arguments = parser.parse_args()
-    chosen = [mutation for mutation in MUTATIONS if arguments.only in mutation.name]
-    if arguments.check:
-        return check(chosen)
-    for mutation in chosen:
-        print(hunt(mutation, arguments.seeds, arguments.jobs), flush=True)
-    return 0
-
-
-def check(mutations: list[Mutation]) -> int:
-    wrong = 0
-    for mutation in mutations:
-        for path, before, _ in mutation.edits:
-            count = (ROOT / path).read_text().count(before)
-            if count != 1:
-                print(f"{mutation.name}: its text must occur once, but occurs {count} times in {path}")
-                wrong += 1
-    return wrong
-
-
 if __name__ == "__main__":
-    raise SystemExit(main())
+    raise SystemExit(main(MUTATIONS))

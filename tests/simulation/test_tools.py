@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import inspect
+import json
 from collections import deque
+
+import pytest
 
 from shadowq.protocol.commands import Content, OutboxMessage
 from tests.cluster.faulty_store import FaultyStore
 from tests.simulation.coverage import COMMON, PATHS, RARE, Campaign
 from tests.simulation.faults import Faults
 from tests.simulation.flows.payloads import BODY_BYTES, payload_bytes
-from tests.simulation.mutations import MUTATIONS, check
+from tests.simulation.hunt import CATCHES, hunt
+from tests.simulation.mutation import MANAGER, Mutation, edited
+from tests.simulation.mutations import MUTATIONS
 from tests.simulation.plan import Fault, make_plan
 from tests.simulation.shrink import fewest
 
@@ -36,7 +41,28 @@ def test_each_payload_counts_once_wherever_it_is_held_except_in_a_store() -> Non
 
 
 def test_every_mutation_still_finds_its_text() -> None:
-    assert check(list(MUTATIONS)) == 0
+    assert all(edited(mutation.edits) for mutation in MUTATIONS)
+
+
+def test_each_recorded_catch_belongs_to_one_mutation() -> None:
+    names = {mutation.name for mutation in MUTATIONS}
+    assert len(names) == len(MUTATIONS)
+    assert json.loads(CATCHES.read_text()).keys() <= names
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("before", "after", "verdict"),
+    [
+        ("size // 2 + 1", "1", "caught"),
+        ("size // 2 + 1", "1 + size // 2", "SURVIVED"),
+        ("size // 2 + 1", "renamed // 2", "STALE"),
+        ("no such text", "", "STALE"),
+    ],
+)
+def test_the_verdict_on_a_mutation(before: str, after: str, verdict: str) -> None:
+    mutation = Mutation("quorum", f"{MANAGER}/quorum.py", f"return {before}", f"return {after}")
+    assert hunt(mutation, "scenario figure_8", range(0))[0] == verdict
 
 
 def test_a_campaign_fails_once_it_is_long_enough_for_what_it_has_missed() -> None:

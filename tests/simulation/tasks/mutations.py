@@ -246,7 +246,12 @@ _WORKFLOW_FAULTS = (
     ("redrives: a task brings names", DEPENDENCIES, "Parents(tuple(ids))", "Parents(options.after)"),
     ("redrives: a met dependency comes back", RESUMING, "or not _has_succeeded(index, one)", "or True"),
     ("redrives: a delay is lost", RESUMING, "until_ms if until_ms > now_ms else 0", "0"),
-    ("redrives: a deadline is lost", RESUMING, "moves.as_of(options, due_ms,", "moves.as_of(resumed, due_ms,"),
+    (
+        "redrives: a deadline is lost",
+        RESUMING,
+        "as_of(options, due_ms,",
+        "as_of(replace(options, expires_unix_ms=0), due_ms,",
+    ),
     ("dead letters: a FIFO task fails at once", DEPENDENCIES, "if failure and task.waits_for:", "if False:"),
     (
         "dead letters: a task expires though its dependency is back",
@@ -289,9 +294,7 @@ _SCRIPTS = {
     "dead letters: a FIFO task fails at once": "test_a_fifo_task_fails_after_all_its_dependencies",
     "dead letters: a task expires though its dependency is back": _CAME_FIRST,
     "dead letters: a task expires before its head": "test_a_fifo_task_lasts_as_long_as_its_head",
-    "dependencies: a key's holder is ignored": _HOLDER,
     "redrives: an exclusive key is lost": _HOLDER,
-    "unique: a holder loses its key for good": _HOLDER,
     "notices: all of a task have one id": "test_each_end_has_a_notice_of_its_own",
 }
 """Few seeds show these."""
