@@ -96,6 +96,8 @@ def test_one_late_node_is_a_reason_only_for_the_owner_to_skip_epochs() -> None:
     lapses, skip = [Lapse(0, SECOND, "a", "1")], Takeover(SECOND, "q/0", "a", "a", skips=True, nodes=NODES)
     assert not found([skip], lapses=lapses)
     assert "without a reason" in found([skip])
+    assert not found([skip], Disturbance(0, SECOND, frozenset({("a", "1")})))
+    assert "without a reason" in found([skip], Disturbance(0, SECOND, frozenset({("a", "4"), ("b", "1")})))
     for other in Takeover(SECOND, "q/0", "a", "a", nodes=NODES), taken(1_000, skips=True):
         assert "without a reason" in found([other], lapses=lapses)
 

@@ -74,7 +74,7 @@ def _has_reason(history: History, one: Takeover, previous: Takeover | None) -> b
     concerned = _reached(history, one, one.former, harmless=True) & {*one.nodes, ETCD}
     planned = one.offered and (history.moves_unasked or bool(concerned))
     lost_lease = one.unregistered and ETCD in _reached(history, one, one.former)
-    missed_node = bool(_late(history, one, one.former))
+    missed_node = bool(_late(history, one, one.former) | (_reached(history, one, one.former) & {*one.nodes}))
     begins_again = one.manager == one.former and (one.doubted or one.retries or (one.skips and missed_node))
     races = previous is not None and not previous.offered and one.at_us - previous.at_us < STORM_US
     hidden = _is_hidden(history, one, one.former) or (races and _is_hidden(history, one, previous.former))
