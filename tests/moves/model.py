@@ -265,6 +265,7 @@ class Model:
             for child in tasks:
                 if stay.send in child.linked:
                     child.unmet.add(stay.send)
+                    child.is_released = False  # Its due time may count again too.
 
     def end(self, stay, how):
         stay.end, stay.ended_s = how, self.now()

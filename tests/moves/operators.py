@@ -144,10 +144,14 @@ def undo(world, number, queue, *, since=0, until=0, again=False, partial=False, 
         if not is_optional:
             certain.add(stay.send)
         expected.append(world.arrive(stay.copy, queue, "undo", stay, source=stay.source, is_optional=is_optional))
-        expected[-1].waives = done.waived | _waived_for_twins(world, stay)
+        needless = {"deadline"} if stay.send.deadline_s > world.now() else set()
+        expected[-1].waives = done.waived - needless | _waived_for_twins(world, stay)
     for stay in _check_count(world, "undo", done, expected):
         for child in (one for one in stays if stay.send in one.linked and not stay.end and not stay.source):
-            has_run = _has_run(world, child)
+            later_twins = [one for one in stays if one.send is stay.send and one.rank > child.rank]
+            has_run = _has_run(world, child) and not (
+                queue.fifo and any(one.copy is not stay.copy for one in later_twins)
+            )
             if world.is_held(child):
                 child.copy.waived |= done.waived & {"dependencies"}
             is_ahead = has_run and stay.owes("dependencies") and child.owes("dependencies")
