@@ -401,7 +401,7 @@ def _with_commit(replication: Replication, seq: int) -> Replication:
 class WatchedReplica(Replica):
     def advance(self, seq: int, results: EntryResults | None) -> None:
         before = self.committed.seq
-        if seq <= before:
+        if seq <= before or self.quarantined:
             return
         entries = [self.unapplied[number].entry for number in range(before + 1, seq + 1)]
         super().advance(seq, results)
