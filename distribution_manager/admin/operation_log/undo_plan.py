@@ -41,18 +41,16 @@ from shadowq.text.tables import counted
 
 REMEMBERED_MAX = 2_000_000
 """An undo remembers so many of each kind: groups, names, unique keys, dependencies, and moved or retried tasks."""
-STEPS_MAX = 250_000
-"""So many tasks of workflows take about 120 MiB, and ``Survey.conclude`` stalls the manager for half a second."""
 DEPENDENTS_NAMED_MAX, EXAMPLES_MAX = 20, 3
 
 InShard = tuple[ShardKey, int]
 """(shard, key of a message)"""
 
 
-def _check_size(most: int, *collections: Sized) -> None:
-    if max(map(len, collections)) > most:
+def _check_size(*collections: Sized) -> None:
+    if max(map(len, collections)) > REMEMBERED_MAX:
         raise MistakeError(
-            f"this undo would have to follow more than {most:,} groups, keys or related messages: "
+            f"this undo would have to follow more than {REMEMBERED_MAX:,} groups, keys or related messages: "
             "undo a shorter range at a time, or narrow it with --group or --function"
         )
 
@@ -129,7 +127,7 @@ class Relations:
                     self._first_ids[arrival.identity] = first_id
                 move = logged.entry.unix_ms, (shard, arrival.key)
                 self.last_moves[first_id] = max(move, self.last_moves.get(first_id, move))
-        _check_size(REMEMBERED_MAX, self.references, self.undone_groups, self.last_moves, self._retries)
+        _check_size(self.references, self.undone_groups, self.last_moves, self._retries)
 
 
 class _Standing(enum.Enum):
@@ -235,8 +233,7 @@ class Survey:
             if self.relations.references or arrival.content.task:
                 self._note_task((shard, arrival.key), arrival, standing)
                 self._note_unique_key(arrival, standing, logged.entry.unix_ms)
-        _check_size(STEPS_MAX, self._steps)
-        _check_size(REMEMBERED_MAX, self._names, self._unique_keys, self._places[shard])
+        _check_size(self._steps, self._names, self._unique_keys, self._places[shard])
 
     def _choose(self, shard: ShardKey, arrival: Arrival, arrived_ms: int) -> _Standing | None:
         """Return None if another arrival tells how the send stands."""
