@@ -140,7 +140,15 @@ class ProtectedQueues(HonouredSettings):
                 is_restricted = protection.has_deny(after) or planned.planned[follower].attributes != found.attributes
                 if is_restricted or follower != dead_letter_queue_name(source):
                     self._check_right(asker, "SetQueueAttributes", follower, instead="CreateQueue")
-        guarded_s = 0 if before is None or stated - stored else _history_s(before)  # See history_guard.py.
+        if before is None or stated - stored:
+            self._check_histories(before, after, planned, asker, 0)
+        elif before.attributes.get(HISTORY) != after.attributes.get(HISTORY):
+            self._check_histories(before, after, planned, asker, _history_s(before))
+
+    def _check_histories(
+        self, before: QueueMetadata | None, after: QueueMetadata, planned: Followers, asker: Asker, guarded_s: int
+    ) -> None:
+        """Periods up to ``guarded_s`` are the source's own, and history_guard.py judges their change."""
         for name, record in planned.planned.items():
             found = (before and after) if name == after.name else self.followers.queue(name)
             is_shorter = found is not None and _history_s(found) > max(guarded_s, _history_s(record))

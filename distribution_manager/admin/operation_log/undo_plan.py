@@ -166,6 +166,7 @@ class _Step:
     twins: tuple[InShard, ...] = ()
     """Copies share an id. If the id has arrived more than once, these are its messages in the queue."""
     was_handled: bool = False
+    """A message with this id has been handled, and no later copy will repeat that."""
     has_done_twin: bool = False
     """A message with this id has been handled, and the operator does not doubt that."""
 
