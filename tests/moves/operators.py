@@ -348,7 +348,11 @@ def move_task(world, number, queue, into=None):
         if task["Status"] != "RUNNING":
             break
     require(task["Status"] == "COMPLETED", "a command ends", "move task", str(task))
-    _note_moves(world, "move task", queue, target, chosen, done=Done(task["ApproximateNumberOfMessagesMoved"], set()))
+    count = task["ApproximateNumberOfMessagesMoved"]
+    if any(_may_fail(world, one) or one.send.deadline_s < world.now() for one in chosen):
+        # It moves as many as the queue had, so one that fails at once may take the turn of one in flight.
+        count -= min(max(0, count - len(chosen)), len(world.live(queue)) - len(chosen))
+    _note_moves(world, "move task", queue, target, chosen, done=Done(count, set()))
 
 
 def copy(world, number, queue, into, *, body="", only_group="", **manner):
