@@ -330,8 +330,9 @@ class Model:
         known = [one for one in self.stays if not one.end and one.row is not None]
         expected = [one for one in self.stays if not one.end and one.row is None]
         missing = [one for one in known if not _find_again(one, strangers[one.queue])]
-        for stay in expected:
-            if _find_new(stay, strangers[stay.queue]):
+        for place, stay in enumerate(expected):
+            rows = strangers[stay.queue]
+            if not self._leaves_row_to_twin(stay, expected[place + 1 :], rows) and _find_new(stay, rows):
                 continue
             dead = strangers.get(stay.queue.dead, {}).values()
             if stay.is_optional and not any(row["body"] == stay.send.body for row in dead):
@@ -352,6 +353,13 @@ class Model:
         for stay in arrived + dead_letters:
             self._check_arrival(stay)
         return arrived
+
+    def _leaves_row_to_twin(self, stay, later, rows):
+        """If too few equal bodies have arrived, the missing one is that whose deadline has passed."""
+        twins = (one for one in later if one.queue is stay.queue and one.send.body == stay.send.body)
+        owed = sum(not (one.is_optional or self.is_late(one)) for one in twins)
+        is_late = self.is_late(stay) and "deadline" not in stay.waives
+        return is_late and sum(row["body"] == stay.send.body for row in rows.values()) <= owed
 
     def _explain(self, missing, strangers, doing):
         """Dependencies are older sends, so one pass in the order of the sends follows a chain of failures."""
