@@ -100,7 +100,11 @@ def _reports(answers: dict[str, Future[Checkup]]) -> tuple[dict[str, Checkup], d
     for whom, answer in answers.items():
         try:
             report = answer.result()
-            reports[report["manager"]] = report
         except ClusterError as error:
             failures[whom] = str(error)
+        else:
+            if Checkup.__required_keys__ <= report.keys():
+                reports[report["manager"]] = report
+            else:
+                failures[whom] = f"its release, {report['version']}, is too old for this command"
     return reports, failures

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from concurrent.futures import Future
 from copy import deepcopy
 from typing import Any
 
@@ -394,3 +395,11 @@ def test_a_stored_deny_without_effect_is_named_once(look: Look) -> None:
     for manager in ("m-a", "m-b"):
         look.checkups[manager]["ineffective_denies"] = {"orders": "A Deny for sqs:ListQueues has no effect"}
     assert found(look) == [("ineffective-deny", "orders")]
+
+
+def test_a_manager_whose_report_lacks_a_part_counts_as_silent():
+    answers = {"m-a": Future(), "m-b": Future()}
+    answers["m-a"].set_result(checkup("a"))
+    answers["m-b"].set_result({"manager": "m-b", "version": "0.5.0"})
+    reports, failures = doctor._reports(answers)
+    assert (list(reports), failures) == (["m-a"], {"m-b": "its release, 0.5.0, is too old for this command"})
