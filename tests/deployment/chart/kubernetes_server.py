@@ -71,7 +71,8 @@ def start_control_plane() -> None:
     )
     wait_for(api_answers, START_S, "the API server")
     common = "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0"
-    start("kube-scheduler", common)
+    # If the scheduler misses the binding of a pod's claim, it by default looks again only after Helm has given up.
+    start("kube-scheduler", f"{common} --pod-max-in-unschedulable-pods-duration=5s")
     start("kube-controller-manager", f"{common} --controllers={CONTROLLERS}")
 
 
