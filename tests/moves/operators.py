@@ -339,7 +339,10 @@ def move_task(world, number, queue, into=None):
         destination = {"DestinationArn": arn(into.name)} if into else {}
         world.service.sqs("StartMessageMoveTask", SourceArn=arn(queue.name), **destination)
     except RefusedError as error:
-        require(into and not queue.confines(into), "a refusal is justified", "move task", str(error))
+        may_drop = (
+            queue.fifo and target.dead is None and any(o.dead is queue and o.keeps_statuses for o in world.working)
+        )
+        require(into and (may_drop or not queue.confines(into)), "a refusal is justified", "move task", str(error))
         world.look("refused move task")
         return
     for _ in range(MOVE_TASK_LOOKS_MAX):

@@ -174,3 +174,19 @@ def test_a_dead_letter_that_failed_again_under_a_new_id_is_replayed_once(you):
     queue.send("tick")
     you.work(queue, fails=True)
     assert you.run("replay", dead, other)["done"] == 2
+
+
+def test_a_move_task_takes_no_fifo_workflow_to_a_queue_that_would_drop_its_steps(you):
+    (queue, dead), other = you.with_dead_letters(fifo=True), you.queue(fifo=True)
+    queue.send("ship", "g", after=queue.send("charge", "g", expires_at=int(you.service.now()) + 60))
+    you.work(queue, fails=True)
+    you.service.wait(HOUR_S)
+    ends = {"SourceArn": dead.get("QueueArn"), "DestinationArn": other.get("QueueArn")}
+    with pytest.raises(RefusedError, match="Give it a RedrivePolicy"):
+        you.start_message_move_task(**ends)
+    parked = you.queue(statuses=False, fifo=True)
+    other.set(RedrivePolicy=parked.takes_dead_letters())
+    you.start_message_move_task(**ends)
+    for _ in range(20):
+        you.service.wait(0.3)
+    assert sorted(body for some in you.work(parked) for body in some) == ["charge", "ship"]

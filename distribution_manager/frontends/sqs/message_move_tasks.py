@@ -34,6 +34,7 @@ from distribution_manager.service.errors import NoSuchRedriveError, RedriveRunni
 from distribution_manager.service.task_checks import why_stranded
 from shadowq.protocol.answers import decode_json
 from shadowq.protocol.errors import ProtocolError
+from shadowq.protocol.task_options import STATUS_RETENTION
 
 RATE_MAX = 500
 LISTED_MAX = 10
@@ -68,7 +69,7 @@ async def start_message_move_task(call: Call, request: StartMessageMoveTaskReque
         raise invalid_parameter("Source queue must be configured as a Dead Letter Queue.")
     if request.destination_arn:
         destinations = [await _queue(call, request.destination_arn, "DestinationArn", "SendMessage")]
-        _check_destination(source, destinations[0])
+        _check_destination(source, destinations[0], origins)
     confined = [one for one in source.sources if meaning.ALLOWED_REGIONS in one.attributes]
     senders = {one.queue_id for one in (*origins, *confined)}
     is_return = not request.destination_arn or senders == {destinations[0].queue_id}
@@ -161,13 +162,19 @@ def _permitted(call: Call, sources: list[QueueMetadata]) -> tuple[str, ...] | No
     return tuple(sorted({*(queue.name for queue in sources), *others[:FORMER_SOURCES_MAX]}))
 
 
-def _check_destination(source: QueueMetadata, destination: QueueMetadata) -> None:
+def _check_destination(source: QueueMetadata, destination: QueueMetadata, origins: list[QueueMetadata]) -> None:
     if destination.queue_id == source.queue_id:
         raise invalid_parameter("Source queue arn and destination queue arn cannot be the same.")
     if destination.fifo != source.fifo:
         raise invalid_parameter("Source and destination queues must be of the same type.")
     if reason := why_stranded(destination):
         raise invalid_parameter(reason)
+    has_workflows = any(STATUS_RETENTION in one.attributes for one in origins)
+    if source.fifo and has_workflows and not meaning.dead_letter_queue(destination):
+        raise invalid_parameter(
+            f"Queue {destination.name} would drop a task that arrives without its dependency. Give it a RedrivePolicy, "
+            "or use shadowq messages move, which checks the dependencies."
+        )
 
 
 # --- handles -------------------------------------------------------------------------------------------------------
