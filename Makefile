@@ -80,7 +80,7 @@ lock: .venv-uv/.ready ## pin the dependencies after changing them (ARGS=--upgrad
 	$(UV) lock --python .venv-uv $(ARGS)
 	$(UV) export --quiet --frozen --no-default-groups --all-extras \
 		--no-emit-project --no-hashes --no-annotate --output-file shadowq/constraints.txt
-	for file in tests/conformance/clients/requirements/*.in; do $(UV) pip compile --quiet --universal --python-version 3.14 \
+	for file in tests/integration/conformance/clients/requirements/*.in; do $(UV) pip compile --quiet --universal --python-version 3.14 \
 		--no-annotate --custom-compile-command "make lock" $$file --output-file $${file%.in}.txt $(ARGS) || exit 1; done
 
 # An old compiler, because its output works with every protobuf that ShadowQ allows.
@@ -127,11 +127,11 @@ test-drills: $(READY) ## failures under load
 
 # The clients are installed once, into .pytest_cache. Without a network, these tests are skipped.
 test-clients: $(READY) postgresql ## SQS clients from PyPI and npm
-	$(BIN)/pytest -m "clients and not slow" -rs tests/conformance/clients $(ARGS)
+	$(BIN)/pytest -m "clients and not slow" -rs tests/integration/conformance/clients $(ARGS)
 
 # The other targets use the Python of .python-version. Applications may have a newer one.
-CLIENT_LIBRARIES := $(addprefix tests/workers/test_,$(addsuffix .py,values lazy_annotations pydantic_models functions steps outcomes worker hooks)) \
-	$(addprefix tests/contrib/test_,$(addsuffix .py,django celery))
+CLIENT_LIBRARIES := $(addprefix tests/integration/workers/test_,$(addsuffix .py,values lazy_annotations pydantic_models functions steps outcomes worker hooks)) \
+	$(addprefix tests/integration/contrib/test_,$(addsuffix .py,django celery))
 test-newest-python: .venv-3.15/.ready ## functions, workers, Django and Celery on Python 3.15; needs python3.15 or micromamba
 	.venv-3.15/bin/pytest -n 2 --dist loadfile -m "not long and not slow" -rsfE $(CLIENT_LIBRARIES) $(ARGS)
 
@@ -148,10 +148,10 @@ test-console: $(READY) ## the console in headless Chromium and Firefox (ARGS=--s
 	@$(INSTALL) chromium firefox-esr npm
 	@$(call pip,$(VENV)) --group browser
 	@cd tools/console && npm ci --silent --ignore-scripts
-	$(BIN)/pytest -rs --durations=3 tests/console $(ARGS)
+	$(BIN)/pytest -rs --durations=3 tests/integration/console $(ARGS)
 
 test-terraform: $(READY) ## Terraform's AWS provider as a client; skipped if it is not installed
-	$(BIN)/pytest -m terraform -rs tests/conformance/clients $(ARGS)
+	$(BIN)/pytest -m terraform -rs tests/integration/conformance/clients $(ARGS)
 
 CHART_PATH := PATH="$(CURDIR)/.kubernetes/bin:$(CURDIR)/$(BIN):$$PATH"
 test-chart: $(READY) chart-programs ## lint, install and upgrade the Helm chart on a real Kubernetes control plane
@@ -193,7 +193,7 @@ sim: $(READY) ## deterministic simulation with faults (MINUTES=10 JOBS=2, or ARG
 # It prints the shortest example of each broken promise, and how far it has come: see docs/simulation.md.
 SEEDS ?= $(shell now=$$(date +%s); echo $$now-$$((now + 9999)))
 moves: $(READY) ## random undos, replays, moves and redrives against a model (10,000 fresh seeds, or SEEDS=1-500)
-	$(BIN)/python -m tests.moves --seeds $(SEEDS) --jobs $(JOBS) $(ARGS)
+	$(BIN)/python -m tests.simulation.moves --seeds $(SEEDS) --jobs $(JOBS) $(ARGS)
 
 # For another version of PostgreSQL, put its initdb first on the PATH.
 test-postgresql: $(READY) long-programs ## the drills again, with every node on PostgreSQL
@@ -201,11 +201,11 @@ test-postgresql: $(READY) long-programs ## the drills again, with every node on 
 
 test-resends: $(READY) ## Go, Ruby, PHP and C++ clients that lose answers; needs Debian and micromamba
 	@$(INSTALL) aws-sdk-cpp aws-sdk-go aws-sdk-ruby async-aws
-	$(BIN)/pytest -rs tests/conformance/clients/test_resends.py $(ARGS)
+	$(BIN)/pytest -rs tests/integration/conformance/clients/test_resends.py $(ARGS)
 
 # The tests create and delete topics named shadowq-test-*.
 test-kafka: $(READY) brokers ## the Kafka bridge under repeated crashes (KAFKA=host:port uses your brokers)
-	$(BIN)/pytest -m long -rs --durations=3 tests/kafka $(ARGS)
+	$(BIN)/pytest -m long -rs --durations=3 tests/integration/kafka $(ARGS)
 
 test-s3: $(READY) ## backups in a real MinIO
 	@$(INSTALL) minio
@@ -214,12 +214,12 @@ test-s3: $(READY) ## backups in a real MinIO
 # ARGS goes to Celery's suite: ARGS=--on-redis runs it on Redis, for comparison.
 test-celery: .venv-celery/.ready ## kombu's and Celery's own test suites, with ShadowQ as the broker
 	@$(INSTALL) redis-server
-	.venv-celery/bin/python -m tests.contrib.upstream kombu
-	.venv-celery/bin/python -m tests.contrib.upstream celery $(ARGS)
-	.venv-celery/bin/python -m tests.contrib.upstream celery --results $(ARGS)
+	.venv-celery/bin/python -m tests.integration.contrib.upstream kombu
+	.venv-celery/bin/python -m tests.integration.contrib.upstream celery $(ARGS)
+	.venv-celery/bin/python -m tests.integration.contrib.upstream celery --results $(ARGS)
 
 test-django: .venv-django/.ready ## the Django task backend on Django 5, with the backport
-	.venv-django/bin/pytest --confcutdir tests/contrib -rsfE tests/contrib/test_django.py $(ARGS)
+	.venv-django/bin/pytest --confcutdir tests/integration/contrib -rsfE tests/integration/contrib/test_django.py $(ARGS)
 
 test-lowest: .venv-lowest/.ready postgresql brokers ## selected tests with the lowest allowed version of every dependency; needs Python 3.14
 	PYTHONTZPATH= PATH="$(CURDIR)/.venv-lowest/bin:$$PATH" .venv-lowest/bin/pytest -rsfE -k "not long or kafka" \
@@ -269,7 +269,7 @@ bench-smoke: $(BENCH_READY) ## only check that the benchmarks run; part of CI
 bench-failover: $(BENCH_READY) ## worst latency when a region fails, against NATS and RabbitMQ; needs root (ARGS=--help)
 	@$(INSTALL) ip npm
 	@[ -d .venv-bench/javascript/node_modules ] || { mkdir -p .venv-bench/javascript && \
-		cp tests/conformance/clients/javascript/package*.json .venv-bench/javascript && \
+		cp tests/integration/conformance/clients/javascript/package*.json .venv-bench/javascript && \
 		npm ci --silent --ignore-scripts --prefix .venv-bench/javascript; } || echo "JavaScript SDK: not installed"
 	$(BENCH_BIN)/python -m benchmarks.failover $(ARGS)
 

@@ -15,7 +15,7 @@ import pytest
 from tests.gates import gates, is_case_of
 from tests.postgres_server import ABSENT, PostgresServer, programs
 
-SERIAL_DIRECTORIES = ("tests/drills/", "tests/conformance/clients/", "tests/deployment/")
+SERIAL_DIRECTORIES = ("tests/drills/", "tests/integration/conformance/clients/", "tests/deployment/")
 """Each drill puts load on a cluster. The tests of clients and of deployments share installations."""
 
 

@@ -121,7 +121,7 @@ def _next_steps(version: str, files: Path, home: str) -> str:
         f"put all files of {place} beside the release notes, which are in CHANGELOG.md",
         f"in the next commit, write {commit} into tests/releases.toml, the next version into shadowq/version.py, "
         "and a section [Unreleased] into CHANGELOG.md",
-        "record what it offers: python -m tests.surfaces",
+        "record what it offers: python -m tests.integration.surfaces",
     ]
     if not home:
         steps.insert(

@@ -1,7 +1,7 @@
 """A store in memory that behaves like etcd, for ``shadowq dev``, tests and the simulation.
 
 Model: as in etcd, there are keys with revisions, and a history of changes for watches. The store ends with its process,
-so a leased key is like any other. tests/cluster/faulty_etcd.py adds leases, time and faults.
+so a leased key is like any other. tests/simulation/cluster/faulty_etcd.py adds leases, time and faults.
 Invariants: a transaction that changes anything increments the revision by one. The history has every change, in order.
 The same tests pass with this store and with a real etcd (coordination/test_contract.py).
 """

@@ -1,7 +1,7 @@
 """A store in memory, for ``shadowq dev``, tests and the simulation. It uses no clock, random numbers, files or threads.
 
 Invariant: a write that does not fit its shard makes the store unusable, as with the stores on disk.
-tests/cluster/faulty_store.py adds crashes and damage.
+tests/simulation/cluster/faulty_store.py adds crashes and damage.
 """
 
 from collections import deque

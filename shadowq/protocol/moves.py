@@ -3,7 +3,7 @@
 Model: a mover first works out how the message stands (``as_of``), and then lets the table decide what goes along
 (``carry``). Where a guarded property cannot hold, it calls ``refuse`` before it changes anything. The table also
 decides which tasks stay, and what ``--without`` takes. Where a mover has no choice to make, as with a group, a test
-compares what it does with the cell (tests/tasks/test_table_of_moves.py).
+compares what it does with the cell (tests/integration/tasks/test_table_of_moves.py).
 Invariants: each property has a rule for each move, and each task option belongs to a property. The state machine
 applies this table too, so a change of its rules for dead letters, redrives or moves needs a new version (versions.py).
 """

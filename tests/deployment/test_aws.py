@@ -25,14 +25,14 @@ from typing import Any
 import pytest
 
 from shadowq.version import VERSION
-from tests.conformance.clients.conftest import Clients
-from tests.conformance.clients.test_terraform import plugins
 from tests.deployment.aws_calls import GET, allowed, needs
 from tests.deployment.conftest import NEXT_VERSION, ROOT, make_certificate, pip, wheel_name
 from tests.deployment.debian import PYTHON
 from tests.deployment.desk import COMMITS
 from tests.deployment.load import MANAGER_RESTARTS, parse_key, under_load
 from tests.deployment.machines import GATEWAY
+from tests.integration.conformance.clients.conftest import Clients
+from tests.integration.conformance.clients.test_terraform import plugins
 from tests.issuer import ROLE_ARN, LocalIssuer
 from tests.postgres_server import ABSENT, PASSWORD, PostgresServer, programs
 from tests.waiting import wait_for

@@ -30,7 +30,7 @@ def test_the_lock_file_has_one_version_of_each_package() -> None:
 
 
 def test_the_pins_of_each_client_are_current() -> None:
-    wishes = list((ROOT / "tests/conformance/clients/requirements").glob("*.in"))
+    wishes = list((ROOT / "tests/integration/conformance/clients/requirements").glob("*.in"))
     assert wishes
     for file in wishes:
         wanted = re.sub(r"\[.*\]", "", re.sub(r"[._](?=.*==)", "-", file.read_text())).split()

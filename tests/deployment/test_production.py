@@ -82,8 +82,8 @@ NOT_FOR_DEPLOYMENTS = {"up", "add", "remove", "down", "restart", "kill", "freeze
 OF_DATABASES = {f"outbox {action}" for action in ("sql", "status", "list", "held", "retry", "delete", "forget")}
 """These call no cluster."""
 ELSEWHERE = {"manager", "node", "completion", "dev", "bridge", "migrate", "worker", "proxy", "backup etcd-snapshot"}
-"""systemd runs the first two, the third has a test below, dev is no part of any cluster, and tests/kafka/ has
-the brokers that a bridge needs. Migrations, workers and proxies run beside applications.
+"""systemd runs the first two, the third has a test below, dev is no part of any cluster, and only
+tests/integration/kafka/ has the brokers that a bridge needs. Migrations, workers and proxies run beside applications.
 Snapshots have a test below."""
 MANAGERS = "--manager q1.example.org:9424"
 TLS = "--tls-ca ca.crt --tls-cert me.crt --tls-key me.key"

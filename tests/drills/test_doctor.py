@@ -40,9 +40,9 @@ from shadowq_tools.local_cluster.state import ClusterState, Member
 from tests.drills.databases import Databases
 from tests.etcd_server import EmbeddedEtcd
 from tests.fake_clocks import LIBRARIES, FakeClocks
+from tests.integration.tasks.client import Queue, entry
 from tests.releases import python_of, unpack
 from tests.small_disks import small_disks
-from tests.tasks.client import Queue, entry
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]

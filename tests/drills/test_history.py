@@ -22,8 +22,8 @@ from shadowq_tools.local_cluster.commands import Commands
 from shadowq_tools.local_cluster.distances import Distances
 from tests import faults
 from tests.histories import Operator, consume, moment
+from tests.integration.tasks.client import Queue, entry
 from tests.supervisor import run
-from tests.tasks.client import Queue, entry
 from tests.topic_clients import Clients
 from tests.waiting import wait_for
 

@@ -42,7 +42,7 @@ class Crew:
 
     def hire(self) -> None:
         self._addresses.append(self._addresses.pop(0))
-        command = ["worker", "tests.workers.handlers:app", "--grpc", ",".join(self._addresses)]
+        command = ["worker", "tests.integration.workers.handlers:app", "--grpc", ",".join(self._addresses)]
         self.alive.append(
             subprocess.Popen([sys.executable, "-m", "distribution_manager", *command], env=self._environment)
         )

@@ -30,7 +30,7 @@ from shadowq_tools import cli
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
 from shadowq_tools.local_cluster.state import ClusterState, Member
-from tests.tasks.client import entry
+from tests.integration.tasks.client import entry
 from tests.waiting import wait_for_caches
 
 pytestmark = pytest.mark.cluster

@@ -17,7 +17,7 @@ from shadowq_tools.drills.workload import make_client
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.ports import LOOPBACK
 from tests.drills.test_monitoring import WITHIN_S, Monitoring, configuration
-from tests.tasks.client import Queue, entry
+from tests.integration.tasks.client import Queue, entry
 from tests.waiting import wait_for
 
 pytestmark = [

@@ -21,9 +21,9 @@ from shadowq.protocol.tasks import FAILURE_ATTRIBUTE
 from shadowq_tools.cli.cluster_selection import admin_client
 from shadowq_tools.cli.program import build_parser, main
 from shadowq_tools.local_cluster.cluster import LocalCluster
-from tests.conformance.conftest import OWNER_REGION
+from tests.integration.conformance.conftest import OWNER_REGION
+from tests.integration.tasks.client import Queue, bodies, entry
 from tests.integration.test_messages import Messages, admin, cluster, messages, sqs  # noqa: F401 - fixtures
-from tests.tasks.client import Queue, bodies, entry
 from tests.waiting import wait_for
 
 # ruff: noqa: F811 - the fixtures are imported

@@ -23,8 +23,8 @@ from shadowq_tools import cli
 from shadowq_tools.cli.monitoring import doctor
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
-from tests.conformance.conftest import make_client
-from tests.tasks.client import Queue, entry
+from tests.integration.conformance.conftest import make_client
+from tests.integration.tasks.client import Queue, entry
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster

@@ -18,9 +18,9 @@ from shadowq_tools.drills.workload import make_client
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
 from tests.backups import Place
-from tests.cluster.bit_rot import flip
 from tests.histories import Operator, consume, moment
-from tests.tasks.client import Queue
+from tests.integration.tasks.client import Queue
+from tests.simulation.cluster.bit_rot import flip
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]

@@ -13,7 +13,7 @@ import pytest
 from shadowq.v1 import FUNCTION
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.histories import Operator, consume, moment
-from tests.tasks.client import Queue, bodies, entry
+from tests.integration.tasks.client import Queue, bodies, entry
 from tests.topic_clients import Clients
 from tests.waiting import wait_for
 

@@ -21,8 +21,8 @@ from shadowq.admin import routes
 from shadowq.client.admin import ClusterError
 from shadowq_tools.cli.program import main
 from shadowq_tools.local_cluster.cluster import LocalCluster
+from tests.integration.tasks.client import Queue, bodies
 from tests.integration.test_access import GuardedCommands, code_of
-from tests.tasks.client import Queue, bodies
 from tests.waiting import wait_for, wait_for_caches
 
 pytestmark = pytest.mark.cluster

@@ -21,9 +21,9 @@ from shadowq_tools.cli.cluster_selection import admin_client
 from shadowq_tools.cli.program import build_parser, main
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests import faults
-from tests.conformance.conftest import CLIENT_REGION, OWNER_REGION, make_client
+from tests.integration.conformance.conftest import CLIENT_REGION, OWNER_REGION, make_client
+from tests.integration.tasks.client import Queue, bodies, entry
 from tests.integration.test_operation_log import command
-from tests.tasks.client import Queue, bodies, entry
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster

@@ -24,7 +24,7 @@ from botocore.credentials import Credentials
 from shadowq import v1
 from shadowq.protocol.limits import MIB
 from shadowq.v1.token_key import token_key
-from tests.workers.guarded import ADMIN, guarded_cluster
+from tests.integration.workers.guarded import ADMIN, guarded_cluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(sys.platform != "linux", reason="needs prlimit and /proc")]
 

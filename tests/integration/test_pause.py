@@ -15,8 +15,8 @@ from shadowq.client.admin import ClusterError
 from shadowq_tools.cli.program import main
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests import faults
-from tests.conformance.conftest import make_client
-from tests.tasks.client import Queue, bodies
+from tests.integration.conformance.conftest import make_client
+from tests.integration.tasks.client import Queue, bodies
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster

@@ -11,7 +11,7 @@ import pytest
 from botocore.config import Config
 
 from shadowq import Client, ClientError
-from tests.workers.guarded import ADMIN, LEAVER, guarded_cluster
+from tests.integration.workers.guarded import ADMIN, LEAVER, guarded_cluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 

@@ -14,8 +14,8 @@ from botocore.exceptions import ClientError
 
 from shadowq_tools import cli
 from shadowq_tools.local_cluster.cluster import LocalCluster
+from tests.integration.tasks.client import Queue, bodies, entry
 from tests.integration.test_access import GuardedCommands, code_of, keys
-from tests.tasks.client import Queue, bodies, entry
 
 pytestmark = pytest.mark.cluster
 

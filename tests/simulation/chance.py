@@ -9,9 +9,9 @@ from typing import Any
 from shadow_nodes.core.replica_catch_up import Pull
 from shadow_nodes.core.store_interface import ReplicaRecord
 from shadowq.protocol.ids import SESSION_BITS
-from tests.cluster.environment import Action
-from tests.cluster.loop import MS, SECOND, Loop
-from tests.cluster.process import Process, Waiting
+from tests.simulation.cluster.environment import Action
+from tests.simulation.cluster.loop import MS, SECOND, Loop
+from tests.simulation.cluster.process import Process, Waiting
 from tests.simulation.manager_process import ManagerProcess
 from tests.simulation.network import Network, Pipe, TcpConnection
 from tests.simulation.node_process import NodeProcess
@@ -23,7 +23,7 @@ ROOM_RETRY_US = 250 * MS
 
 
 class Chance:
-    """Implements ``tests.cluster.environment.Environment``."""
+    """Implements ``tests.simulation.cluster.environment.Environment``."""
 
     def __init__(self, plan: Plan, tracing: bool) -> None:
         self.plan = plan

@@ -26,8 +26,8 @@ from shadowq.protocol.commands import (
     Sent,
 )
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX, BUNDLE_MESSAGES_MAX
-from tests.cluster.loop import MS
 from tests.simulation.backend import ETCD_SILENT, UNREADABLE, Backend
+from tests.simulation.cluster.loop import MS
 from tests.simulation.history import GotMessage, Op, SentMessage
 from tests.simulation.manager_process import ManagerProcess
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from shadowq.protocol.commands import Refusal, Refused
-from tests.cluster.loop import MS, SECOND
 from tests.simulation.clients import Client
+from tests.simulation.cluster.loop import MS, SECOND
 from tests.simulation.history import Op
 
 if TYPE_CHECKING:

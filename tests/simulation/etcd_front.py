@@ -9,8 +9,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from distribution_manager.core.etcd.transactions import Outcome, Put, Transaction
-from tests.cluster.etcd_client import Answer, EtcdClient
-from tests.cluster.loop import MS, SECOND
+from tests.simulation.cluster.etcd_client import Answer, EtcdClient
+from tests.simulation.cluster.loop import MS, SECOND
 from tests.simulation.history import ETCD
 
 if TYPE_CHECKING:

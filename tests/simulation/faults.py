@@ -23,7 +23,7 @@ from distribution_manager.core.etcd.transactions import Put, Remove, Transaction
 from distribution_manager.core.quorum import quorum
 from shadow_nodes.core.integrity.scrub import Scrub
 from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
-from tests.cluster.loop import MS, SECOND
+from tests.simulation.cluster.loop import MS, SECOND
 from tests.simulation.history import ETCD
 from tests.simulation.manager_process import ManagerProcess
 from tests.simulation.node_process import NodeProcess

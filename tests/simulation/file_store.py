@@ -22,7 +22,7 @@ from shadow_nodes.storage.log_store import LogStore
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.errors import DamagedError
 from shadowq.protocol.node_messages import Position
-from tests.cluster.faulty_store import Ticket
+from tests.simulation.cluster.faulty_store import Ticket
 from tests.unit.shadow_nodes.storage.stored import assert_references_are_right
 
 IN_MEMORY = Path("/dev/shm")

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 from distribution_manager.core.consensus.logged_members import as_logged, corrected
 from distribution_manager.core.etcd.records import QueueMetadata, ShardRecord, queue_id_of
 from distribution_manager.core.metadata import queue_transactions
-from tests.cluster.faulty_store import FaultyStore
-from tests.cluster.loop import SECOND
+from tests.simulation.cluster.faulty_store import FaultyStore
+from tests.simulation.cluster.loop import SECOND
 from tests.simulation.fault_base import FaultBase
 from tests.simulation.manager_process import ManagerProcess
 from tests.simulation.node_process import NodeProcess

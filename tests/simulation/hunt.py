@@ -50,7 +50,7 @@ def _fails_anyway(trial: str) -> bool:
 
 def hunt(mutation: Mutation, recorded: str, seeds: range) -> tuple[str, str, str]:
     """Return the verdict, the trial and its finding. A verdict in capitals fails the run."""
-    scripts = sorted((ROOT / "tests/scenarios").glob("*.txt"))
+    scripts = sorted((ROOT / "tests/simulation/scenarios").glob("*.txt"))
     search = [*(f"seed {mutation.profile} {seed}" for seed in seeds), *(f"scenario {path.stem}" for path in scripts)]
     trials = [f"test {mutation.test}"] if mutation.test else [*dict.fromkeys(filter(None, [recorded, *search]))]
     try:

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 from distribution_manager.core.etcd.records import QueueMetadata
 from shadowq.protocol.commands import Content, Send
-from tests.cluster.loop import MS, SECOND
 from tests.simulation.backend import Backend
+from tests.simulation.cluster.loop import MS, SECOND
 from tests.simulation.history import Op
 
 if TYPE_CHECKING:

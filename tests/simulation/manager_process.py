@@ -16,9 +16,9 @@ from shadowq.protocol.commands import Command, Result, Send, ShardKey, Summary
 from shadowq.protocol.errors import RejectedError
 from shadowq.protocol.ids import SESSION_BITS
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
-from tests.cluster.connection import Connection
-from tests.cluster.loop import MS, SECOND
-from tests.cluster.manager import Manager
+from tests.simulation.cluster.connection import Connection
+from tests.simulation.cluster.loop import MS, SECOND
+from tests.simulation.cluster.manager import Manager
 from tests.simulation.etcd_front import CALL_US, EtcdFront
 from tests.simulation.outages.member_front import MemberFront
 

@@ -54,7 +54,7 @@ def _simulate(kind: str, name: str) -> str:
 
 
 def _replay(name: str) -> str:
-    from tests.scenarios.scripts import HERE, replay
+    from tests.simulation.scenarios.scripts import HERE, replay
 
     expected = (HERE / f"{name}.txt").read_text()
     try:

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from distribution_manager.core.manager_messages import decode_manager_frame, encode_manager_frame
 from shadowq.protocol.node_messages import decode_to_manager, decode_to_node, encode_frame
-from tests.cluster.connection import FIN, Connection
-from tests.cluster.loop import MS, SECOND
-from tests.cluster.node import Node
-from tests.cluster.process import Process
+from tests.simulation.cluster.connection import FIN, Connection
+from tests.simulation.cluster.loop import MS, SECOND
+from tests.simulation.cluster.node import Node
+from tests.simulation.cluster.process import Process
 from tests.simulation.history import Lapse
 
 if TYPE_CHECKING:

@@ -12,9 +12,9 @@ from shadow_nodes.core.pending_output import Outgoing
 from shadowq.protocol.errors import CorruptError, DamagedError, ProtocolError
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
 from shadowq.protocol.node_messages import Append
-from tests.cluster.faulty_store import FaultyStore, Ticket
-from tests.cluster.loop import MS, SECOND
-from tests.cluster.node import Node
+from tests.simulation.cluster.faulty_store import FaultyStore, Ticket
+from tests.simulation.cluster.loop import MS, SECOND
+from tests.simulation.cluster.node import Node
 from tests.simulation.file_store import FileStore
 from tests.simulation.flows.payloads import PayloadMemory
 from tests.simulation.history import Disturbance

@@ -17,7 +17,7 @@ from distribution_manager.core.etcd.records import ManagerProcess, ShardRecord, 
 from distribution_manager.core.etcd.transactions import Put, Transaction
 from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS
 from shadowq.protocol.node_messages import Token
-from tests.cluster.loop import SECOND
+from tests.simulation.cluster.loop import SECOND
 from tests.simulation.history import Takeover
 
 if TYPE_CHECKING:

@@ -16,9 +16,9 @@ from distribution_manager.core.metadata import queue_transactions
 from distribution_manager.core.queue_config.pause_attributes import PAUSE_ATTRIBUTES, PAUSED, PAUSED_UNTIL
 from distribution_manager.core.queue_config.queue_attributes import configure_commands
 from distribution_manager.core.shard.sequencer import UNIX_STEP_MS
-from tests.cluster.loop import MS, SECOND
 from tests.simulation.backend import Answer, Backend
 from tests.simulation.clients import Client
+from tests.simulation.cluster.loop import MS, SECOND
 from tests.simulation.history import Op
 
 if TYPE_CHECKING:

@@ -16,8 +16,8 @@ from distribution_manager.core.shard.sequencer import UNIX_STEP_MS
 from shadow_nodes.storage.log.segments import BLOCK_BYTES
 from shadowq.protocol.topics import TOPIC_PREFIX
 from shadowq.protocol.versions import NEWEST, OLDEST_PEER
-from tests.cluster.loop import MS, SECOND
 from tests.simulation import swarm
+from tests.simulation.cluster.loop import MS, SECOND
 from tests.simulation.flows.queues import ACTS, HOARDS_US, FlowPlan, draw_flow_queues, draw_flows, policy
 from tests.simulation.outages import schedule
 from tests.simulation.tasks.queues import (

@@ -9,7 +9,7 @@ from __future__ import annotations
 from random import Random
 
 from distribution_manager.core.etcd.records import ShardRecord, queue_id_of
-from tests.cluster.loop import MS, SECOND
+from tests.simulation.cluster.loop import MS, SECOND
 from tests.simulation.manager_process import ManagerProcess
 from tests.simulation.network import TcpConnection
 from tests.simulation.node_process import NodeProcess

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from distribution_manager.core.manager_messages import Verdict
 from distribution_manager.core.request import Request
 from shadowq.protocol.commands import Refusal, Refused, Result, Send
-from tests.cluster.loop import SECOND
+from tests.simulation.cluster.loop import SECOND
 
 if TYPE_CHECKING:
     from tests.simulation.world import World

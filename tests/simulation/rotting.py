@@ -15,7 +15,7 @@ from shadow_nodes.core.machine.checkpoints.rows import Kind
 from shadow_nodes.core.store_interface import NOT_INTACT
 from shadow_nodes.storage.log.log_part import LogPart
 from shadowq.protocol.errors import DamagedError
-from tests.cluster.bit_rot import flip_content, flip_entry, flip_row
+from tests.simulation.cluster.bit_rot import flip_content, flip_entry, flip_row
 
 if TYPE_CHECKING:
     from tests.simulation.node_process import NodeProcess

@@ -12,7 +12,7 @@ from random import Random
 from distribution_manager.core.etcd.records import shard_record_key
 from distribution_manager.core.etcd.transactions import Put, Transaction
 from shadow_nodes.core.memory_budget import ROW_MEMORY_BYTES
-from tests.cluster.loop import SECOND
+from tests.simulation.cluster.loop import SECOND
 from tests.simulation.healing_faults import HealingFaults
 from tests.simulation.node_process import NodeProcess
 from tests.simulation.plan import Fault

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from random import Random
 
-from tests.cluster.loop import MS, SECOND
+from tests.simulation.cluster.loop import MS, SECOND
 
 REGIONS = (3, 3, 3, 4, 4, 4, 5, 5)
 WORKLOADS = (*9 * ("messages",), "tasks", "mixed-tasks", "repairs", "targets")

@@ -12,7 +12,7 @@ from distribution_manager.core.consensus.takeover import Takeover
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.failover import evidence
 from distribution_manager.core.link_health.link import NodeLink
-from tests.cluster.loop import MS, SECOND
+from tests.simulation.cluster.loop import MS, SECOND
 from tests.simulation.gray.matrix import Gray, between, places
 from tests.simulation.gray.world import ASYNCHRONOUS, FAR, FAR_US, GrayWorld
 from tests.simulation.outages.script import BEGIN_US, LocalClient, Script, fault

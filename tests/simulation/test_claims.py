@@ -10,7 +10,7 @@ from itertools import product
 import pytest
 
 from distribution_manager.core.limits import WELL_AFTER_MS
-from tests.cluster.loop import MS, SECOND
+from tests.simulation.cluster.loop import MS, SECOND
 from tests.simulation.outages.script import Script, fault
 from tests.simulation.plan import Fault
 

@@ -7,7 +7,7 @@ from itertools import combinations
 import pytest
 
 from distribution_manager.core.placement.latency_report import PUBLISH_INTERVAL_MIN_MS
-from tests.cluster.loop import MS
+from tests.simulation.cluster.loop import MS
 from tests.simulation.plan import make_plan
 from tests.simulation.watch import watching
 from tests.simulation.world import World

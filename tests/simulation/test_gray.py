@@ -9,7 +9,7 @@ import pytest
 from distribution_manager.admin.monitoring.impairment_report import impairment_rows
 from distribution_manager.core.link_health import detours
 from distribution_manager.core.routing.nearby_replica import NearbyReplicas
-from tests.cluster.loop import SECOND
+from tests.simulation.cluster.loop import SECOND
 from tests.simulation.gray.matrix import Gray, between, places
 from tests.simulation.gray.world import ASYNCHRONOUS, GrayWorld
 from tests.simulation.outages.script import BEGIN_US, line_plan

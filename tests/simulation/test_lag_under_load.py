@@ -9,7 +9,7 @@ from distribution_manager.core.routing.path import REST_MS, TRIAL_INTERVAL_MS, T
 from shadow_nodes.core import retained_log
 from shadow_nodes.transfer.catch_up_download import STALL_SECONDS_MAX
 from shadowq.protocol.commands import Content, Send
-from tests.cluster.loop import SECOND
+from tests.simulation.cluster.loop import SECOND
 from tests.simulation.overload.costs import Capacities
 from tests.simulation.overload.world import GOODPUT_MIN, LoadedWorld, goodput
 
@@ -90,7 +90,7 @@ def test_it_catches_up_while_every_region_floods_every_queue(monkeypatch):
 
 @pytest.mark.slow
 def test_the_queue_serves_again_if_the_region_from_which_it_copies_goes_dark(monkeypatch):
-    monkeypatch.setattr("tests.cluster.node.PULL_TIMEOUT_US", STALL_SECONDS_MAX * SECOND)
+    monkeypatch.setattr("tests.simulation.cluster.node.PULL_TIMEOUT_US", STALL_SECONDS_MAX * SECOND)
     monkeypatch.setattr(log_fetch, "FETCH_BYTES_MAX", 2 << 20)
     monkeypatch.setattr(retained_log, "COPY_BYTES_MAX", 1 << 20)
     world = LoadedWorld(Capacities(link=25e6), seed=2, log_retained_bytes=1 << 29)

@@ -7,7 +7,7 @@ from itertools import pairwise
 import pytest
 
 from distribution_manager.core.etcd.transactions import Put, Transaction
-from tests.cluster.loop import MS, SECOND
+from tests.simulation.cluster.loop import MS, SECOND
 from tests.simulation.outages.script import REGIONS, Script, fault
 from tests.simulation.plan import Fault
 

@@ -12,7 +12,7 @@ from distribution_manager.core.overload import congestion_window
 from distribution_manager.core.overload.bottleneck import bottleneck_of
 from distribution_manager.core.routing.nearby_replica import NearbyReplicas
 from shadowq.protocol.commands import Content, Receive, Send
-from tests.cluster.loop import MS
+from tests.simulation.cluster.loop import MS
 from tests.simulation.overload.costs import Capacities
 from tests.simulation.overload.peak import PeakWorld
 from tests.simulation.overload.world import LoadedWorld, goodput, percentile

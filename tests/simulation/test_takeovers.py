@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.cluster.loop import MS, SECOND
 from tests.simulation.checkers.takeovers import check_takeovers
+from tests.simulation.cluster.loop import MS, SECOND
 from tests.simulation.history import ETCD, Disturbance, History, Lapse, Takeover
 from tests.simulation.outages.script import Script, fault
 

@@ -9,7 +9,7 @@ from collections import deque
 import pytest
 
 from shadowq.protocol.commands import Content, OutboxMessage
-from tests.cluster.faulty_store import FaultyStore
+from tests.simulation.cluster.faulty_store import FaultyStore
 from tests.simulation.coverage import COMMON, PATHS, RARE, Campaign
 from tests.simulation.faults import Faults
 from tests.simulation.flows.payloads import BODY_BYTES, payload_bytes

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.loop import SECOND
+from tests.simulation.cluster.loop import SECOND
 from tests.simulation.outages.script import Script, fault
 
 LASTS_S = 14

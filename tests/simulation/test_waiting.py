@@ -10,8 +10,8 @@ import pytest
 from msgspec.structs import replace
 
 from shadowq.protocol.limits import WAIT_MS_MAX
-from tests.cluster.loop import SECOND
 from tests.simulation.clients import Client
+from tests.simulation.cluster.loop import SECOND
 from tests.simulation.plan import make_plan
 from tests.simulation.shards.backend import ShardsBackend
 from tests.simulation.world import World

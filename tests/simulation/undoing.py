@@ -37,9 +37,9 @@ from shadowq.protocol.log_pages import encode_page
 from shadowq.protocol.moves import Property
 from shadowq.protocol.prerelease import sent_id
 from shadowq.protocol.versions import NEWEST
-from tests.cluster.loop import MS, SECOND
 from tests.simulation.bounds import bounds
 from tests.simulation.clients import Client
+from tests.simulation.cluster.loop import MS, SECOND
 from tests.simulation.plan import make_plan
 from tests.simulation.world import World
 

@@ -18,7 +18,7 @@ from distribution_manager.core.request import Request
 from shadowq.protocol.commands import Command, Receive, Refused, Result
 from shadowq.protocol.limits import NO_PROGRESS_MS
 from shadowq.protocol.verdicts import QueueVerdict
-from tests.cluster.loop import MS, SECOND
+from tests.simulation.cluster.loop import MS, SECOND
 
 if TYPE_CHECKING:
     from tests.simulation.manager_process import ManagerProcess

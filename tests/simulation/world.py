@@ -24,9 +24,6 @@ from distribution_manager.core.etcd.records import (
 )
 from distribution_manager.core.etcd.transactions import KeyValue, Put, Transaction
 from distribution_manager.core.queue_config.keeper_queues import keeper_attributes
-from tests.cluster.faulty_etcd import FaultyEtcd
-from tests.cluster.loop import MS, SECOND
-from tests.cluster.process import Process
 from tests.simulation.asynchronous.losses import AllowedLosses
 from tests.simulation.asynchronous.takeovers import PatientTakeovers
 from tests.simulation.bounds import bounds
@@ -35,6 +32,9 @@ from tests.simulation.checkers import check_all
 from tests.simulation.checkers.takeovers import AFTERMATH_US, check_takeovers
 from tests.simulation.claims import Claims
 from tests.simulation.clients import Client
+from tests.simulation.cluster.faulty_etcd import FaultyEtcd
+from tests.simulation.cluster.loop import MS, SECOND
+from tests.simulation.cluster.process import Process
 from tests.simulation.coverage import Coverage
 from tests.simulation.drain import Drainer
 from tests.simulation.faults import Faults

@@ -49,7 +49,7 @@ FOREIGN = frozenset(
     }
 )
 """Other projects' files, and examples."""
-NAMES_FOREIGN_FILES = ":!tests/contrib/upstream"
+NAMES_FOREIGN_FILES = ":!tests/integration/contrib/upstream"
 
 
 def tracked(*patterns: str) -> list[str]:

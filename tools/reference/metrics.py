@@ -2,7 +2,7 @@
 
 A scrape would not do: it lacks the metrics of features that are off, and the labels of metrics without series.
 Model: a declaration is a call of one of TYPES, whose name, help text and labels are literals, or variables that were
-last assigned literals. tests/surfaces checks the result against the scrapes of a running cluster.
+last assigned literals. tests/integration/surfaces checks the result against the scrapes of a running cluster.
 """
 
 from __future__ import annotations

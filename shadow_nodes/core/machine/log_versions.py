@@ -3,7 +3,7 @@
 Model: logs and backups are replayed under the rules of their time, and each new shard begins at version 1. Its owner
 raises it with an Upgrade entry before any other command. The features of the newest version, which managers know too,
 are in shadowq/protocol/versions.py.
-Invariant: a released rule never changes. tests/recorded_logs/ checks that.
+Invariant: a released rule never changes. tests/unit/shadow_nodes/recorded_logs/ checks that.
 """
 
 # --- version 2 -------------------------------------------------------------------------------------------------------

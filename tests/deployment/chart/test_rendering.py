@@ -15,8 +15,8 @@ import yaml
 from distribution_manager.config import ManagerConfig
 from shadow_nodes.config import NodeSettings
 from shadowq.settings import add_settings
-from tests.conformance.clients.conftest import Clients, run
 from tests.deployment.chart.conftest import CHART, REQUIRED, need, set_options
+from tests.integration.conformance.clients.conftest import Clients, run
 
 pytestmark = pytest.mark.chart
 

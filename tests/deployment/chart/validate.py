@@ -1,7 +1,7 @@
 """Checks objects against their schemas, and refuses unknown fields: ``validate.py FILE``, with one JSON object a line.
 
-It runs with the packages of tests/conformance/clients/requirements/kubernetes.txt. Cloudcoil's models are made from
-the definitions of KEDA, Velero and the Prometheus Operator.
+It runs with the packages of tests/integration/conformance/clients/requirements/kubernetes.txt.
+Cloudcoil's models are made from the definitions of KEDA, Velero and the Prometheus Operator.
 """
 
 import json

@@ -16,7 +16,7 @@ from distribution_manager.core.request import Request
 from shadow_nodes.core.async_losses import Losses
 from shadowq.protocol.commands import Configure, Entry, Send, ShardKey, decode_entry
 from shadowq.protocol.node_messages import Token
-from tests.cluster.loop import MS
+from tests.simulation.cluster.loop import MS
 
 if TYPE_CHECKING:
     from tests.simulation.world import World

@@ -17,9 +17,9 @@ from distribution_manager.core.failover.owner_replacement import Failure
 from distribution_manager.core.queue_config.shard_layout import is_asynchronous
 from distribution_manager.core.quorum import quorum
 from shadowq.protocol.node_messages import Echo, Pong
-from tests.cluster.loop import MS, SECOND
-from tests.cluster.manager import Manager
 from tests.simulation.checkers.takeovers import AFTERMATH_US
+from tests.simulation.cluster.loop import MS, SECOND
+from tests.simulation.cluster.manager import Manager
 
 if TYPE_CHECKING:
     from tests.simulation.world import World

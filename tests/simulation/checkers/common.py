@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import accumulate, combinations
 
-from tests.cluster.loop import MS
+from tests.simulation.cluster.loop import MS
 from tests.simulation.history import GotMessage, History, MessageId, Op
 
 NEVER_US = 1 << 62

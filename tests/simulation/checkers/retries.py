@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.cluster.loop import MS
 from tests.simulation.checkers.common import acknowledged, cleared, end_us, receipts
+from tests.simulation.cluster.loop import MS
 from tests.simulation.history import History, MessageId, Op
 
 ALLOWANCE_MS = 50

@@ -16,7 +16,7 @@ from itertools import pairwise
 
 from distribution_manager.core.limits import CLAIM_REPLICAS_MIN
 from distribution_manager.core.quorum import quorum
-from tests.cluster.loop import MS, SECOND
+from tests.simulation.cluster.loop import MS, SECOND
 from tests.simulation.history import ETCD, Disturbance, History, Lapse, Takeover
 
 AFTERMATH_US = 5 * SECOND

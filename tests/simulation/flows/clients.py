@@ -8,9 +8,9 @@ from msgspec.structs import replace
 
 from shadowq.protocol.commands import Content, Send, Submit, encode
 from shadowq.protocol.task_options import options_of
-from tests.cluster.loop import MS, SECOND
-from tests.cluster.process import EPOCH_MS
 from tests.simulation.clients import Client
+from tests.simulation.cluster.loop import MS, SECOND
+from tests.simulation.cluster.process import EPOCH_MS
 from tests.simulation.drain import Drainer
 from tests.simulation.flows.payloads import BODY_BYTES, LIMIT_BYTES
 from tests.simulation.flows.queues import FlowPlan

@@ -20,8 +20,8 @@ from shadowq.protocol.browsing import Browse, Cursor, Filter
 from shadowq.protocol.commands import Accept, Act, Command, OutboxMessage, Received, Redrive, Repair, ShardKey
 from shadowq.protocol.errors import DamagedError
 from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX
-from tests.cluster.loop import MS
 from tests.simulation.clients import Client
+from tests.simulation.cluster.loop import MS
 from tests.simulation.flows.queues import FlowPlan, policy
 from tests.simulation.flows.restorer import Restorer
 from tests.simulation.history import MessageId, Op

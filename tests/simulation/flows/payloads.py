@@ -16,7 +16,7 @@ import msgspec
 
 from shadow_nodes.config import MEMORY_MAX_MIN
 from shadowq.protocol.limits import KIB, MIB
-from tests.cluster.faulty_store import FaultyStore
+from tests.simulation.cluster.faulty_store import FaultyStore
 from tests.simulation.node_memory import NodeMemory
 
 SCALE = 128

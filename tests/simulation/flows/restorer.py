@@ -30,7 +30,7 @@ from shadowq.protocol.node_messages import Position
 from shadowq_tools.backup import restore
 from shadowq_tools.backup.consistent_cut import consistent_cut
 from shadowq_tools.backup.new_records import renamed
-from tests.cluster.loop import MS
+from tests.simulation.cluster.loop import MS
 from tests.simulation.node_process import NodeProcess
 
 if TYPE_CHECKING:

@@ -12,9 +12,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from tests.cluster.environment import Action
-from tests.cluster.loop import MS, SECOND
-from tests.cluster.process import Process
+from tests.simulation.cluster.environment import Action
+from tests.simulation.cluster.loop import MS, SECOND
+from tests.simulation.cluster.process import Process
 from tests.simulation.gray.matrix import SLOWING, Gray, covered, draw_matrix
 from tests.simulation.history import Op, SentMessage
 from tests.simulation.node_process import NodeProcess

@@ -10,7 +10,7 @@ from random import Random
 
 from distribution_manager.core.etcd.records import Drain, encode_record, node_drain_key
 from distribution_manager.core.etcd.transactions import Put, Transaction
-from tests.cluster.loop import MS, SECOND
+from tests.simulation.cluster.loop import MS, SECOND
 from tests.simulation.gray.matrix import AMOUNTS
 from tests.simulation.manager_process import ManagerProcess
 from tests.simulation.network import Place

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from distribution_manager.core.etcd.transactions import Outcome, Put, Transaction
-from tests.cluster.etcd_client import Answer
-from tests.cluster.loop import MS
+from tests.simulation.cluster.etcd_client import Answer
+from tests.simulation.cluster.loop import MS
 from tests.simulation.etcd_front import CALL_US, EtcdFront
 from tests.simulation.outages.members import Members
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from tests.cluster.loop import MS, SECOND
 from tests.simulation.clients import Client
+from tests.simulation.cluster.loop import MS, SECOND
 from tests.simulation.history import Op
 from tests.simulation.plan import Fault, Plan
 from tests.simulation.shards.backend import ShardsBackend

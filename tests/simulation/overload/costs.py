@@ -19,9 +19,9 @@ from distribution_manager.core.overload.cpu_scheduler import CALL_COST
 from distribution_manager.core.overload.fair_queue import FlowId, Waiter
 from distribution_manager.links.node_links import in_frames
 from shadow_nodes.core.replica_catch_up import Pull
-from tests.cluster.environment import Action
-from tests.cluster.loop import MS, SECOND
-from tests.cluster.process import Process, Waiting
+from tests.simulation.cluster.environment import Action
+from tests.simulation.cluster.loop import MS, SECOND
+from tests.simulation.cluster.process import Process, Waiting
 from tests.simulation.manager_process import ManagerProcess
 from tests.simulation.network import Pipe
 from tests.simulation.node_process import NodeProcess

@@ -7,8 +7,8 @@ from random import Random
 import msgspec
 
 from distribution_manager.core.overload.cpu_scheduler import CALL_COST, WAVE_COST
-from tests.cluster.loop import MS
 from tests.simulation.bounds import bounds
+from tests.simulation.cluster.loop import MS
 from tests.simulation.overload.costs import Capacities
 from tests.simulation.overload.world import LoadedWorld, goodput
 from tests.simulation.world import Report

@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 from typing import NamedTuple
 
-from tests.cluster.loop import MS
+from tests.simulation.cluster.loop import MS
 from tests.simulation.outages.script import REGIONS
 from tests.simulation.overload.costs import Capacities
 from tests.simulation.overload.world import LoadedWorld, goodput

@@ -19,8 +19,8 @@ from distribution_manager.core.limits import WAITING_BYTES_MAX
 from distribution_manager.core.manager_messages import Verdict
 from distribution_manager.core.overload.operation_costs import priority_of
 from shadowq.protocol.commands import Batch, Command, Content, Delete, Receive, Refused, Send
-from tests.cluster.loop import MS, SECOND
-from tests.cluster.manager import Manager
+from tests.simulation.cluster.loop import MS, SECOND
+from tests.simulation.cluster.manager import Manager
 from tests.simulation.outages.script import REGIONS, Script, line_plan
 from tests.simulation.overload.costs import Capacities, CostlyWorld
 from tests.simulation.world import Report

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from random import Random
 
-from tests.cluster.loop import MS, SECOND
+from tests.simulation.cluster.loop import MS, SECOND
 from tests.simulation.fault_base import FaultBase
 from tests.simulation.plan import Fault
 from tests.simulation.shards.clients import ShardsClient

@@ -11,10 +11,10 @@ from shadowq.protocol.commands import Cancel, Command, Content, Describe, Report
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.task_options import options_of
 from shadowq.protocol.tasks import EXCLUSIVE_KEY_PREFIX, Course, WorkReport
-from tests.cluster.loop import MS, SECOND
-from tests.cluster.process import EPOCH_MS
 from tests.simulation.backend import Backend
 from tests.simulation.clients import Client
+from tests.simulation.cluster.loop import MS, SECOND
+from tests.simulation.cluster.process import EPOCH_MS
 from tests.simulation.history import Op, SentMessage
 from tests.simulation.shards.backend import ShardsBackend
 from tests.simulation.tasks.queues import BACKOFF_MS_MAX, LIMITS, NOTICES, SCHEDULE, SNOOZE_MS_MAX, TaskPlan, draw_rules

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from distribution_manager.service.redrive_runner import BATCH_MAX
 from shadowq.protocol.commands import Act, Command, Received, Redrive, Repair
 from shadowq.protocol.ids import message_id
-from tests.cluster.loop import MS, SECOND
-from tests.cluster.process import EPOCH_MS
 from tests.simulation.clients import Client
+from tests.simulation.cluster.loop import MS, SECOND
+from tests.simulation.cluster.process import EPOCH_MS
 from tests.simulation.flows.operator import browse
 from tests.simulation.history import Op
 from tests.simulation.tasks.queues import TaskPlan

@@ -11,11 +11,11 @@ from itertools import pairwise
 from typing import Any
 
 from shadowq.protocol.ids import message_id
-from tests.cluster.loop import MS
 from tests.simulation.checkers import Finding
 from tests.simulation.checkers.common import acknowledged
 from tests.simulation.checkers.holders import check_holders
 from tests.simulation.checkers.loss import check_resurrected
+from tests.simulation.cluster.loop import MS
 from tests.simulation.history import History, QueueFacts
 from tests.simulation.plan import Plan
 from tests.simulation.tasks.audit import Audit, attributes_of

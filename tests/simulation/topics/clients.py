@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from distribution_manager.core.etcd.records import SUBSCRIPTION_PREFIX, QueueMetadata
 from distribution_manager.core.queue_config.topic_attributes import subscriptions_of
 from shadowq.protocol.commands import Content, Send, encode
-from tests.cluster.loop import MS
 from tests.simulation.clients import Client
+from tests.simulation.cluster.loop import MS
 from tests.simulation.flows.clients import FlowDrainer
 from tests.simulation.history import Op, SentMessage
 from tests.simulation.shards.clients import ShardsClient

@@ -37,8 +37,8 @@ from shadowq.protocol.commands import (
 )
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.topics import id_of_copy
-from tests.cluster.loop import MS, SECOND
 from tests.simulation.checkers.common import acknowledged
+from tests.simulation.cluster.loop import MS, SECOND
 from tests.simulation.history import History, MessageId
 from tests.simulation.tasks.evidence import Applied
 from tests.simulation.topics.queues import COPYING, DEAD_LETTERS, STEADY, STUCK, TopicPlan, kind_of, matches

@@ -42,7 +42,7 @@ from shadowq.protocol.commands import (
     Upgrade,
 )
 from shadowq.protocol.versions import OLDEST_PEER
-from tests.cluster.faulty_etcd import FaultyCoordination, FaultyEtcd, InterruptibleWatch
+from tests.simulation.cluster.faulty_etcd import FaultyCoordination, FaultyEtcd, InterruptibleWatch
 
 LIFE = 0x123456789ABCDEF
 ARN_REGION, ACCOUNT_ID = "us-east-1", "000000000000"

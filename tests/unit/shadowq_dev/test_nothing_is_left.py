@@ -15,7 +15,7 @@ import pytest
 from distribution_manager.core.limits import SOURCES_CHECK_MS, TOMBSTONE_KEPT_MS
 from shadowq_dev.testing import ShadowQ
 from shadowq_tools.drills.workload import make_client
-from tests.cluster.faulty_etcd import FaultyCoordination, FaultyEtcd
+from tests.simulation.cluster.faulty_etcd import FaultyCoordination, FaultyEtcd
 from tests.waiting import wait_for
 
 ARN = "arn:aws:sqs:us-east-1:000000000000:"

@@ -1,4 +1,7 @@
-"""docs/reference/ is what the code says. tests/surfaces compares the metrics with those of a running cluster."""
+"""docs/reference/ is what the code says.
+
+tests/integration/surfaces/ compares the metrics with those of a running cluster.
+"""
 
 from __future__ import annotations
 

@@ -9,8 +9,8 @@ from distribution_manager.admin.api import _replica
 from shadowq.protocol.commands import Content, Send
 from shadowq.protocol.limits import LAG_MAX, LAG_MS_MAX
 from shadowq.protocol.node_messages import Append, Inspect, Inspected, Inspection
-from tests.cluster.cluster import SHARD
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.virtual_cluster import World
 
 SEND = Send([Content("body")])
 

@@ -1,4 +1,7 @@
-"""What the console's listener tells whom, over HTTP, at a manager in memory. tests/console/ has the browser."""
+"""What the console's listener tells whom, over HTTP, at a manager in memory.
+
+tests/integration/console/ has the browser.
+"""
 
 from __future__ import annotations
 

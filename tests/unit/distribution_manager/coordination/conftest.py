@@ -12,8 +12,8 @@ from distribution_manager.coordination.etcd import EtcdCoordination
 from distribution_manager.coordination.etcd_settings import EtcdSettings
 from distribution_manager.coordination.interface import Coordination
 from distribution_manager.coordination.memory_etcd import MemoryCluster, MemoryCoordination
-from tests.cluster.faulty_etcd import FaultyCoordination, FaultyEtcd
 from tests.etcd_server import EmbeddedEtcd
+from tests.simulation.cluster.faulty_etcd import FaultyCoordination, FaultyEtcd
 
 clusters = (f"contract-{number}" for number in itertools.count(1))
 

@@ -19,8 +19,8 @@ from distribution_manager.core.etcd.transactions import (
     Snapshot,
     Transaction,
 )
-from tests.cluster.faulty_etcd import FaultyCoordination, FaultyEtcd
 from tests.etcd_server import EmbeddedEtcd
+from tests.simulation.cluster.faulty_etcd import FaultyCoordination, FaultyEtcd
 
 KEYS = [f"k{i}" for i in range(4)]
 

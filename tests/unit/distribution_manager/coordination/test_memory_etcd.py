@@ -7,7 +7,7 @@ import pytest
 from distribution_manager.coordination.interface import CoordinationUnavailable
 from distribution_manager.core.etcd.transactions import Change, Put, Remove, Snapshot, Transaction
 from shadowq.protocol.errors import OutcomeUnknownError
-from tests.cluster.faulty_etcd import FaultyCoordination, FaultyEtcd, InterruptibleWatch
+from tests.simulation.cluster.faulty_etcd import FaultyCoordination, FaultyEtcd, InterruptibleWatch
 
 LEASED = Transaction([], [Put("leased", b"", leased=True)])
 

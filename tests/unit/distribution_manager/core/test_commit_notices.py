@@ -15,8 +15,8 @@ from distribution_manager.core.timers import Timers
 from shadowq.protocol.commands import Content, Delete, Purge, Receive, Send
 from shadowq.protocol.limits import PULSE_INTERVAL_MS
 from shadowq.protocol.node_messages import Applied
-from tests.cluster.cluster import SHARD
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.virtual_cluster import World
 
 SEND = Send([Content("body")])
 LATE_MS = PULSE_INTERVAL_MS

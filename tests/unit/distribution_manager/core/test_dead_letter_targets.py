@@ -14,8 +14,8 @@ from shadow_nodes.core.machine.state import State
 from shadowq.protocol.commands import Accept, Content, Receive, Recipient, Send, Settle, Submit, decode_entry
 from shadowq.protocol.node_messages import Append
 from shadowq.protocol.tasks import TaskOptions
-from tests.cluster.cluster import QUEUE_ID, SHARD
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import QUEUE_ID, SHARD
+from tests.simulation.cluster.virtual_cluster import World
 
 
 class Site:

@@ -8,7 +8,7 @@ from distribution_manager.core.etcd.records import Drain, encode_record, node_dr
 from distribution_manager.core.limits import ADOPTIONS_MAX
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
-from tests.cluster.crowded_world import CrowdedWorld
+from tests.simulation.cluster.crowded_world import CrowdedWorld
 
 
 def has_all_votes(world: CrowdedWorld, shard: ShardKey) -> bool:

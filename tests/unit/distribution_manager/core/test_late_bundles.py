@@ -3,8 +3,8 @@
 import pytest
 
 from shadowq.protocol.commands import FINGERPRINT_BYTES, FIRST_ATTEMPT, Content, Receive, Send
-from tests.cluster.cluster import SHARD
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.virtual_cluster import World
 
 
 @pytest.mark.parametrize("count", [1, 3])

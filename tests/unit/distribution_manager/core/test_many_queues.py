@@ -40,10 +40,10 @@ from shadow_nodes.core.machine import Machine
 from shadowq.protocol.commands import Content, Receive, Seal, Send, shard_key
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
 from shadowq.protocol.node_messages import Appended, Fence, Shards
-from tests.cluster.cluster import QUEUE_ID, SHARD
-from tests.cluster.sharded_world import ShardedWorld
-from tests.cluster.virtual_cluster import World
 from tests.counting import lines_run
+from tests.simulation.cluster.cluster import QUEUE_ID, SHARD
+from tests.simulation.cluster.sharded_world import ShardedWorld
+from tests.simulation.cluster.virtual_cluster import World
 
 QUEUES = 4 * IDLE_OWNERS_TOLD_MAX
 SEND = Send([Content("body")])

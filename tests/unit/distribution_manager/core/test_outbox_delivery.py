@@ -22,9 +22,9 @@ from distribution_manager.core.manager_messages import Verdict
 from distribution_manager.core.queue_config.keeper_queues import keeper_name
 from distribution_manager.core.recovery.rolled_back_shards import set_back_shards
 from shadowq.protocol.commands import Batch, Content, Export, Purge, Receive, Received, Send
-from tests.cluster.cluster import QUEUE_ID, SHARD
-from tests.cluster.process import EPOCH_MS
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import QUEUE_ID, SHARD
+from tests.simulation.cluster.process import EPOCH_MS
+from tests.simulation.cluster.virtual_cluster import World
 
 POLICY = '{"deadLetterTargetArn": "arn:aws:sqs:us-east-1:000000000000:gone%s", "maxReceiveCount": 1}'
 

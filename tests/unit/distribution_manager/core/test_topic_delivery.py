@@ -34,8 +34,8 @@ from shadowq.protocol.commands import (
 from shadowq.protocol.node_messages import Append
 from shadowq.protocol.salvage import Cut, Place, Salvage
 from shadowq.protocol.tasks import TaskOptions
-from tests.cluster.cluster import SHARD
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.virtual_cluster import World
 
 
 class Site:

@@ -26,10 +26,10 @@ from shadowq.protocol.commands import Content, Receive, Send, Upgrade, decode_en
 from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.node_messages import Fence, Hello, Token
 from shadowq.protocol.versions import BOTH_WAYS, NEWEST, OLDEST_DATA, OLDEST_PEER
-from tests import recorded_logs
-from tests.cluster.cluster import SHARD
-from tests.cluster.stopped_world import StoppedWorld, old_log
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.stopped_world import StoppedWorld, old_log
+from tests.simulation.cluster.virtual_cluster import World
+from tests.unit.shadow_nodes import recorded_logs
 
 OLD_VERSIONS = range(OLDEST_DATA, OLDEST_PEER)
 SEND = Send([Content("body")])

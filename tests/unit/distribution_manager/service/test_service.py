@@ -33,7 +33,7 @@ from distribution_manager.service.queue_service import QueueService
 from shadowq.net.name_resolution import Resolver
 from shadowq.protocol.commands import Configure, Settings
 from shadowq.protocol.versions import OLDEST_PEER
-from tests.cluster.faulty_etcd import FaultyCoordination, FaultyEtcd
+from tests.simulation.cluster.faulty_etcd import FaultyCoordination, FaultyEtcd
 from tests.unit.distribution_manager.memory_manager import start_memory_manager
 from tests.waiting import until
 

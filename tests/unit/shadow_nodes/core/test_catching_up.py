@@ -30,7 +30,7 @@ from shadowq.protocol.node_messages import (
     ToNode,
 )
 from shadowq.protocol.versions import NEWEST, OLDEST_DATA
-from tests.cluster.faulty_store import FaultyStore
+from tests.simulation.cluster.faulty_store import FaultyStore
 
 SHARD = shard_key(7, 0)
 LINK = 1

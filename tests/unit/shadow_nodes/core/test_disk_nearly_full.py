@@ -27,7 +27,7 @@ from shadowq.protocol.commands import (
 from shadowq.protocol.limits import LOG_RETAINED_BYTES_DEFAULT
 from shadowq.protocol.node_messages import LOG_START, Append, Fence, Hello, Learn, Load, NoRoom, Position, Token
 from shadowq.protocol.versions import NEWEST, OLDEST_DATA
-from tests.cluster.faulty_store import FaultyStore
+from tests.simulation.cluster.faulty_store import FaultyStore
 
 SHARD, OTHER = shard_key(7, 0), shard_key(8, 0)
 TOKEN = Token(1, 1)

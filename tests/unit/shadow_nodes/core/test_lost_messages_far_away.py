@@ -9,7 +9,7 @@ import pytest
 from distribution_manager.core.manager_messages import Reply, Verdict
 from shadowq.protocol.commands import Configure, Content, Receive, Send, Settings
 from shadowq.protocol.node_messages import Delegate, Pong
-from tests.cluster.cluster import SHARD
+from tests.simulation.cluster.cluster import SHARD
 from tests.unit.distribution_manager.core.consensus.test_delegations import REGIONS, TRIP_MS, bodies, sent
 from tests.unit.shadow_nodes.core.test_repairs import Backlog, real_files
 

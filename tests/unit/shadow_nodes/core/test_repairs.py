@@ -45,11 +45,11 @@ from shadowq.protocol.errors import DamagedError
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.node_messages import Appended, Fenced
 from shadowq_tools import cli
-from tests.cluster.bit_rot import flip, flip_content, flip_entry, flip_row
-from tests.cluster.cluster import SHARD
-from tests.cluster.node import Node
-from tests.cluster.virtual_cluster import World
 from tests.simulation import file_store
+from tests.simulation.cluster.bit_rot import flip, flip_content, flip_entry, flip_row
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.node import Node
+from tests.simulation.cluster.virtual_cluster import World
 from tests.unit.shadow_nodes.node_harness import files_in
 
 

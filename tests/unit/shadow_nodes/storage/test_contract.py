@@ -32,7 +32,7 @@ from shadow_nodes.storage.log_store import LogStore
 from shadowq.protocol.history import Earlier
 from shadowq.protocol.node_messages import LOG_START, Position, Token
 from shadowq.protocol.recovery import Recovery, Standing
-from tests.cluster.faulty_store import FaultyStore
+from tests.simulation.cluster.faulty_store import FaultyStore
 from tests.unit.shadow_nodes.storage.postgres.site import Site
 from tests.unit.shadow_nodes.storage.stored import assert_references_are_right
 

@@ -25,8 +25,8 @@ from shadowq.net.watched_files import WatchedFiles
 from shadowq.protocol.errors import ConfigError, UnreadableError
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import LOG_START
-from tests.cluster.bit_rot import flip, flip_content
 from tests.old_store import OldStore
+from tests.simulation.cluster.bit_rot import flip, flip_content
 from tests.unit.shadow_nodes.node_harness import SHARD, files_in, sends_entry
 from tests.unit.shadow_nodes.storage.stored import contents
 

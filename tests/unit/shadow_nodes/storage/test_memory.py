@@ -7,7 +7,7 @@ import pytest
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, ShardWrite
 from shadowq.protocol.errors import CorruptError
 from shadowq.protocol.node_messages import Position
-from tests.cluster.faulty_store import FaultyStore
+from tests.simulation.cluster.faulty_store import FaultyStore
 
 A = "00000000000000aa/0"
 

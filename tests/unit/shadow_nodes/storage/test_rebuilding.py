@@ -18,8 +18,8 @@ from shadow_nodes.storage.opening import open_or_replace
 from shadowq.protocol.errors import DamagedError, IncompleteError
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Position, Token
-from tests.cluster.bit_rot import flip
 from tests.old_store import OldStore
+from tests.simulation.cluster.bit_rot import flip
 
 KEYS = list(range(400))
 

@@ -16,8 +16,8 @@ from shadowq.protocol.ids import message_id
 from shadowq_tools import cli
 from shadowq_tools.cli.arguments import ATTENTION
 from shadowq_tools.cli.recovery.recover_import import import_files
-from tests.cluster.bit_rot import flip_entry
-from tests.cluster.cluster import SHARD
+from tests.simulation.cluster.bit_rot import flip_entry
+from tests.simulation.cluster.cluster import SHARD
 
 DAY_MS = 86_400_000
 DAMAGED = Send([Content("damaged")])

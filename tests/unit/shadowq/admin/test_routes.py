@@ -59,7 +59,7 @@ def field_names(kind: Any) -> set[str]:
 
 
 def test_the_console_names_only_fields_that_its_routes_have() -> None:
-    """Its own names are in camelCase, so snake_case marks a field. Fields of one word are left to tests/console."""
+    """Its own names are in camelCase, so snake_case marks a field. Fields of one word are left to the browser tests."""
     named = set(re.findall(r"\b[a-z][a-z0-9]*(?:_[a-z0-9]+)+\b(?!\.py)", SCRIPTS.replace(r"\n", " ")))
     declared = field_names(Published).union(*(field_names(kind) for one in ALL if one.console for kind in one.types))
     assert named - declared == {"aws_access_key_id", "aws_secret_access_key"}  # of a credentials file

@@ -15,7 +15,7 @@ from distribution_manager.core.queue_config.shard_layout import conflict
 from distribution_manager.core.queue_config.topic_attributes import Subscription, subscriptions_of
 from distribution_manager.service.task_attribute_validation import check_combination
 from shadowq_tools.backup.new_records import renamed
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.virtual_cluster import World
 
 POLICY = json.dumps({"deadLetterTargetArn": "arn:aws:sqs:us-east-1:000000000000:dead", "maxReceiveCount": 3})
 

@@ -14,7 +14,7 @@ from distribution_manager.admin.monitoring.queue_metrics import QueueMetrics
 from distribution_manager.driver import ManagerDriver
 from shadowq.protocol.commands import Content, Delete, Receive, Send
 from shadowq.runtime import slices
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.virtual_cluster import World
 from tests.unit.distribution_manager.core.test_many_queues import QUEUES, crowded
 
 Samples = dict[tuple[str, ...], float]

@@ -11,9 +11,9 @@ from distribution_manager.core.limits import SHARD_LISTS_INTERVAL_MS, TOMBSTONE_
 from distribution_manager.core.manager_messages import Verdict
 from shadowq.protocol.commands import Batch, Content, Delete, Receive, Send
 from shadowq.protocol.node_messages import Fence, Shards, Token
-from tests.cluster.cluster import QUEUE_ID, SHARD
-from tests.cluster.sharded_world import ShardedWorld
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import QUEUE_ID, SHARD
+from tests.simulation.cluster.sharded_world import ShardedWorld
+from tests.simulation.cluster.virtual_cluster import World
 
 OTHER_ID = f"{8:016x}"
 

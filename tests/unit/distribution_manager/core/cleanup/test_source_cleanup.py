@@ -17,8 +17,8 @@ from distribution_manager.core.etcd.records import (
 from shadow_nodes.core import node
 from shadowq.protocol.commands import Accept, Content, Forget, OutboxMessage, Tick, Upgrade
 from shadowq.protocol.node_messages import Sources
-from tests.cluster.cluster import SHARD
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.virtual_cluster import World
 from tests.unit.shadow_nodes.core.machine.machine_driver import Shard
 
 OTHER_ID = f"{8:016x}"

@@ -11,9 +11,9 @@ from distribution_manager.core.moves import handoff
 from shadow_nodes.core import checkpoint_policy
 from shadowq.protocol.commands import Content, Offer, Receive, Refusal, Refused, Send, Submit
 from shadowq.protocol.node_messages import Append
-from tests.cluster.cluster import SHARD
-from tests.cluster.crowded_world import CrowdedWorld
-from tests.cluster.sharded_world import QUORUM_MS, ShardedWorld, bodies
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.crowded_world import CrowdedWorld
+from tests.simulation.cluster.sharded_world import QUORUM_MS, ShardedWorld, bodies
 
 
 @pytest.fixture

@@ -6,9 +6,9 @@ import msgspec
 
 from distribution_manager.core import change_reasons
 from shadowq.protocol.commands import NO_REPLICA_SET, Content, Note, Open, Send, decode_entry
-from tests.cluster.cluster import SHARD
-from tests.cluster.node import Node
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.node import Node
+from tests.simulation.cluster.virtual_cluster import World
 
 SEND = Send([Content("body")])
 

@@ -24,8 +24,8 @@ from shadowq.protocol.commands import (
 )
 from shadowq.protocol.limits import MIB, OPERATION_HOLD_MS, PULSE_INTERVAL_MS
 from shadowq.protocol.node_messages import Append, Appended, Completed, Delegate, Pong, Token
-from tests.cluster.cluster import SHARD
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.virtual_cluster import World
 
 TRIP_MS = 100
 ONE_TRIP_MS = TRIP_MS + 10

@@ -21,9 +21,9 @@ from distribution_manager.core.limits import OUTBID_WITHOUT_QUORUM_MS, SET_LOGGE
 from distribution_manager.core.manager_messages import Verdict
 from distribution_manager.core.quorum import always_meet
 from shadowq.protocol.commands import NO_REPLICA_SET, Batch, Content, Note, Receive, Send
-from tests.cluster.cluster import SHARD
-from tests.cluster.faulty_etcd import Backup
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.faulty_etcd import Backup
+from tests.simulation.cluster.virtual_cluster import World
 
 SEND = Send([Content("body")])
 

@@ -11,8 +11,8 @@ from distribution_manager.core.limits import MEMBERSHIP_RETRY_MS, PROMOTE_AFTER_
 from distribution_manager.core.manager_messages import Verdict
 from shadow_nodes.core.replica_catch_up import Pull
 from shadowq.protocol.commands import Content, Send
-from tests.cluster.cluster import SHARD
-from tests.cluster.virtual_cluster import Answer, World
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.virtual_cluster import Answer, World
 
 SEND = Send([Content("body")])
 DONE: Answer = (Verdict.DONE, None, None)

@@ -5,8 +5,8 @@ from __future__ import annotations
 from distribution_manager.core.manager_messages import Verdict
 from shadowq.protocol.commands import Batch, Content, Receive, Send
 from shadowq.protocol.node_messages import Confirmed
-from tests.cluster.cluster import SHARD
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.virtual_cluster import World
 
 SEND = Send([Content("body")])
 EMPTY = Batch([])

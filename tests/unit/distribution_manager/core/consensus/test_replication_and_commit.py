@@ -24,8 +24,8 @@ from shadowq.protocol.node_messages import (
     Token,
     ToNode,
 )
-from tests.cluster.cluster import SHARD
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.virtual_cluster import World
 
 SEND = Send([Content("body")])
 

@@ -14,10 +14,10 @@ from shadowq.now import Now
 from shadowq.protocol.commands import Batch, Content, Receive, Send
 from shadowq.protocol.node_messages import Append, Fence
 from shadowq.protocol.versions import OLDEST_DATA
-from tests.cluster.cluster import SHARD
-from tests.cluster.process import EPOCH_MS
-from tests.cluster.stopped_world import StoppedWorld, old_log
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.process import EPOCH_MS
+from tests.simulation.cluster.stopped_world import StoppedWorld, old_log
+from tests.simulation.cluster.virtual_cluster import World
 
 SEND = Send([Content("body")])
 HIDDEN_MS = 30_000

@@ -10,9 +10,9 @@ from distribution_manager.core.limits import HANDOFF_PAUSE_MS
 from distribution_manager.core.manager_messages import Verdict
 from shadowq.protocol.commands import Batch, Content, Receive, Send
 from shadowq.protocol.node_messages import LOG_START, Fence, Fenced, Fetch, Position, Stale, Token
-from tests.cluster.cluster import SHARD
-from tests.cluster.process import EPOCH_MS
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.process import EPOCH_MS
+from tests.simulation.cluster.virtual_cluster import World
 
 SEND = Send([Content("body")])
 EMPTY = Batch([])

@@ -6,8 +6,8 @@ import pytest
 
 from distribution_manager.core.failover import evidence
 from shadowq.protocol.node_messages import Faults
-from tests.cluster.cluster import SHARD
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.virtual_cluster import World
 
 
 @pytest.mark.parametrize(("unheard", "has_quorum"), [("", False), ("b", True)])

@@ -34,8 +34,8 @@ from shadowq.now import Now
 from shadowq.protocol.commands import Content, Receive, Send, ShardKey
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, OPERATION_HOLD_MS, SILENCE_BOUND_MS
 from shadowq.protocol.node_messages import Welcome
-from tests.cluster.sharded_world import ShardedWorld
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.sharded_world import ShardedWorld
+from tests.simulation.cluster.virtual_cluster import World
 
 SEND = Send([Content("body")])
 NOTICED_MS = SILENCE_BOUND_MS + CUT_OFF_AFTER_MS + 3 * HEARTBEAT_INTERVAL_MS

@@ -24,8 +24,8 @@ from shadow_nodes.core.replica_catch_up import Pull
 from shadow_nodes.core.replica_fencing import _newest_set
 from shadowq.protocol.commands import Content, Receive, Send
 from shadowq.protocol.node_messages import Appended, Claim, Fence, Fenced, LinkState, Pulse, Relay, Sightings, Unsettled
-from tests.cluster.cluster import QUEUE_ID, SHARD
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import QUEUE_ID, SHARD
+from tests.simulation.cluster.virtual_cluster import World
 
 KEY = shard_record_key(SHARD)
 DONE = (Verdict.DONE, None, None)

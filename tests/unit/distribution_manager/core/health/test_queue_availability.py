@@ -14,8 +14,8 @@ from shadowq.protocol.commands import Content, Send
 from shadowq.protocol.limits import TROUBLED_SHARDS_MAX
 from shadowq.protocol.node_messages import Faults, Fenced, Load
 from shadowq.protocol.verdicts import AVAILABLE, QueueVerdict
-from tests.cluster.cluster import QUEUE_ID, SHARD
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import QUEUE_ID, SHARD
+from tests.simulation.cluster.virtual_cluster import World
 
 
 @pytest.fixture

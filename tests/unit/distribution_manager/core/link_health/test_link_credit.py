@@ -15,8 +15,8 @@ from distribution_manager.core.manager_messages import Verdict
 from shadowq.protocol.commands import Content, Receive, Send, ShardKey
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Answered, Append, Learn, encode_frame
-from tests.cluster.crowded_world import CrowdedWorld
-from tests.cluster.loop import MS
+from tests.simulation.cluster.crowded_world import CrowdedWorld
+from tests.simulation.cluster.loop import MS
 
 LINK_BYTES_PER_MS = 5_000
 BODY_BYTES = 100_000

@@ -15,9 +15,9 @@ from distribution_manager.core.load.learned_forecast import Backlog, Learned
 from distribution_manager.core.load.load_signals import Thresholds
 from shadowq.protocol.commands import Content, Delete, Receive, Submit
 from shadowq.protocol.tasks import TaskOptions
-from tests.cluster.cluster import SHARD
-from tests.cluster.promotion_world import QUICK, PromotionWorld
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.promotion_world import QUICK, PromotionWorld
+from tests.simulation.cluster.virtual_cluster import World
 from tests.unit.distribution_manager.core.load.test_forecast import after_observing
 
 if sys.version_info >= (3, 15):

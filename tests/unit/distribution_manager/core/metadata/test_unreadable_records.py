@@ -19,8 +19,8 @@ from distribution_manager.core.failover import succession
 from distribution_manager.core.manager_messages import Verdict
 from distribution_manager.core.moves.drain_progress import drain_progress
 from shadowq.protocol.commands import Batch, Content, Receive, Send
-from tests.cluster.cluster import QUEUE_ID, SHARD
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import QUEUE_ID, SHARD
+from tests.simulation.cluster.virtual_cluster import World
 
 SEND = Send([Content("body")])
 KEY = shard_record_key(SHARD)

@@ -27,8 +27,8 @@ from distribution_manager.core.moves.primary_rules import (
 )
 from distribution_manager.core.placement.placement import Site, rank_primaries
 from shadowq.protocol.node_messages import Append
-from tests.cluster.cluster import SHARD
-from tests.cluster.promotion_world import QUICK, PromotionWorld
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.promotion_world import QUICK, PromotionWorld
 
 NO_THRESHOLDS = msgspec.structs.replace(QUICK, defaults=Thresholds())
 

@@ -9,8 +9,8 @@ import pytest
 from distribution_manager.core.etcd.records import Drain, encode_record, node_drain_key, region_drain_key
 from distribution_manager.core.moves.drain_progress import DrainProgress, Replicas, drain_key, drain_progress
 from distribution_manager.core.placement.placement import Site
-from tests.cluster.cluster import SHARD
-from tests.cluster.promotion_world import PromotionWorld
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.promotion_world import PromotionWorld
 
 HEALTHY = {node: {SHARD: ""} for node in "abc"}
 

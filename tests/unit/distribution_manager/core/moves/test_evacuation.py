@@ -29,8 +29,8 @@ from distribution_manager.core.placement.repair_plan import Situation, next_step
 from shadow_nodes.core.replica_catch_up import Copies
 from shadow_nodes.core.retained_log import RetainedLog
 from shadowq.protocol.commands import Content, Send, shard_key
-from tests.cluster.cluster import QUEUE_ID, SHARD
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import QUEUE_ID, SHARD
+from tests.simulation.cluster.virtual_cluster import World
 
 EVACUATE = encode_record(Drain(since_ms=1, evacuate=True))
 

@@ -30,8 +30,8 @@ from distribution_manager.core.placement import repair
 from distribution_manager.core.placement.placement import placements
 from shadowq.protocol.commands import Note, decode_entry
 from shadowq.protocol.node_messages import Append, Appended
-from tests.cluster.crowded_world import AFTER_MS, CrowdedWorld
 from tests.counting import lines_run
+from tests.simulation.cluster.crowded_world import AFTER_MS, CrowdedWorld
 
 LONG_MS = 3 * AFTER_MS
 

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 from distribution_manager.core.etcd.records import ShardPlace, encode_record, meta_key, shard_record_key
 from distribution_manager.core.moves import owner_balancer
 from shadowq.protocol.commands import Content, Send
-from tests.cluster.sharded_world import ShardedWorld
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.sharded_world import ShardedWorld
+from tests.simulation.cluster.virtual_cluster import World
 
 
 @pytest.fixture(autouse=True)

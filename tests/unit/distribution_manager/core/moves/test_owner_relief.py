@@ -9,8 +9,8 @@ from distribution_manager.core.load.load_signals import SignalTiming, Thresholds
 from distribution_manager.core.moves.promotion_config import PromotionConfig
 from shadowq.protocol.commands import Content, Send
 from shadowq.protocol.saturation import LINK, MANAGER_CPU, Bottleneck
-from tests.cluster.cluster import SHARD
-from tests.cluster.promotion_world import PromotionWorld
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.promotion_world import PromotionWorld
 
 DEFAULTS = PromotionConfig()
 SOON = PromotionConfig(timing=SignalTiming(after_ms=50_000))

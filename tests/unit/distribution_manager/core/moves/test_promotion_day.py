@@ -14,9 +14,9 @@ from distribution_manager.core.load.load_signals import Signal, Thresholds
 from distribution_manager.core.manager_messages import Verdict
 from distribution_manager.core.moves.promotion_config import PromotionConfig
 from shadowq.protocol.commands import Content, Send
-from tests.cluster.cluster import SHARD
-from tests.cluster.node import Node
-from tests.cluster.promotion_world import MANAGERS, PromotionWorld
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.node import Node
+from tests.simulation.cluster.promotion_world import MANAGERS, PromotionWorld
 
 ONE_WAY_MS = 150
 RETRANSMISSION_MS = 500

@@ -16,7 +16,7 @@ from distribution_manager.core.etcd.records import (
 from distribution_manager.core.etcd.transactions import Remove, Transaction
 from distribution_manager.core.placement.placement import Preferences
 from shadowq.protocol.commands import Content, Send
-from tests.cluster.cluster import QUEUE_ID, SHARD, Cluster
+from tests.simulation.cluster.cluster import QUEUE_ID, SHARD, Cluster
 
 HEAL_AFTER_MS = 3_000
 

@@ -10,9 +10,9 @@ from distribution_manager.core.etcd.records import Drain, encode_record, meta_ke
 from distribution_manager.core.placement.placement import NotEnoughRegionsError, placements, why_not
 from distribution_manager.core.placement.queue_preferences import preferences_of
 from shadowq.protocol.commands import Content, Send
-from tests.cluster.cluster import QUEUE_ID, SHARD
-from tests.cluster.crowded_world import AFTER_MS, CrowdedWorld
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import QUEUE_ID, SHARD
+from tests.simulation.cluster.crowded_world import AFTER_MS, CrowdedWorld
+from tests.simulation.cluster.virtual_cluster import World
 
 ASKED = {"SqsManagedSseEnabled": "true"}
 SETTLED_MS = 6_000

@@ -37,8 +37,8 @@ from shadowq.protocol.node_messages import (
 )
 from shadowq.protocol.node_messages import Learn as LearnMessage
 from shadowq.protocol.versions import NEWEST, OLDEST_DATA
-from tests.cluster.cluster import QUEUE_ID, SHARD
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import QUEUE_ID, SHARD
+from tests.simulation.cluster.virtual_cluster import World
 
 HEAL_AFTER_MS = 3_000
 

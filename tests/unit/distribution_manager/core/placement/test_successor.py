@@ -9,7 +9,7 @@ from distribution_manager.core.limits import PROMOTE_AFTER_MS
 from distribution_manager.core.manager_messages import Verdict
 from distribution_manager.core.moves.promotion_config import PromotionConfig
 from shadowq.protocol.limits import SILENCE_BOUND_MS
-from tests.cluster.promotion_world import PromotionWorld
+from tests.simulation.cluster.promotion_world import PromotionWorld
 
 NOTICED_WITHIN_MS = SILENCE_BOUND_MS + PROMOTE_AFTER_MS + 1_000
 

@@ -27,7 +27,7 @@ from shadowq.now import Now
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
 from shadowq.protocol.node_messages import Welcome
 from shadowq.protocol.versions import OLDEST_DATA
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.virtual_cluster import World
 
 
 class Reporter:

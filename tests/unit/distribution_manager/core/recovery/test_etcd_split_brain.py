@@ -10,9 +10,9 @@ from distribution_manager.core.etcd.transactions import Put, Remove, Transaction
 from distribution_manager.core.events import EtcdSplitChanged, RecoveryNoticed
 from distribution_manager.core.manager_messages import Verdict
 from shadowq.protocol.node_messages import Ping
-from tests.cluster.cluster import ClusterEtcd
-from tests.cluster.faulty_etcd import FaultyEtcd
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import ClusterEtcd
+from tests.simulation.cluster.faulty_etcd import FaultyEtcd
+from tests.simulation.cluster.virtual_cluster import World
 from tests.unit.distribution_manager.core.recovery.test_recovery import destroy, send
 
 NOTICED_MS = 6_000

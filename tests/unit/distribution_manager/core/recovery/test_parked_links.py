@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from distribution_manager.core.etcd.records import manager_key
 from distribution_manager.core.etcd.transactions import Remove, Transaction
-from tests.cluster.faulty_etcd import FaultyEtcd
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.faulty_etcd import FaultyEtcd
+from tests.simulation.cluster.virtual_cluster import World
 from tests.unit.distribution_manager.core.recovery.test_recovery import LOST, destroy, recover, send
 
 

@@ -19,10 +19,10 @@ from shadowq.protocol.commands import Accept, Content, Delete, OutboxMessage, Re
 from shadowq.protocol.node_messages import Erase, Inspected
 from shadowq.protocol.recovery import FIRST_STANDING, Recovery, Standing
 from shadowq.protocol.salvage import Cut, HeldShard, Place, Salvage
-from tests.cluster.cluster import QUEUE_ID, SHARD
-from tests.cluster.faulty_etcd import FaultyEtcd
-from tests.cluster.process import EPOCH_MS
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import QUEUE_ID, SHARD
+from tests.simulation.cluster.faulty_etcd import FaultyEtcd
+from tests.simulation.cluster.process import EPOCH_MS
+from tests.simulation.cluster.virtual_cluster import World
 
 LOST = ("a", "b", "m1", "m2")
 SEEDS = range(12)

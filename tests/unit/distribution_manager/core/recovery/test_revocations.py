@@ -9,7 +9,7 @@ from distribution_manager.core.metadata.revocations import revoke
 from distribution_manager.core.recovery.recovery_isolation import LEFT_OUT_MAX
 from distribution_manager.core.recovery.unlisted_queues import UnlistedQueues
 from shadowq.protocol.versions import NEWEST
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.virtual_cluster import World
 
 
 @pytest.mark.parametrize("is_empty", [False, True])

@@ -20,10 +20,10 @@ from shadowq.protocol.commands import Batch, Content, Delete, Receive, Send
 from shadowq.protocol.limits import STORE_AGE_INTERVAL_MS
 from shadowq.protocol.node_messages import Load, Pong
 from shadowq.protocol.versions import OLDEST_DATA
-from tests.cluster.cluster import SHARD
-from tests.cluster.faulty_store import FaultyStore
-from tests.cluster.stopped_world import StoppedWorld, old_log
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.faulty_store import FaultyStore
+from tests.simulation.cluster.stopped_world import StoppedWorld, old_log
+from tests.simulation.cluster.virtual_cluster import World
 
 MINUTE_MS = 60_000
 

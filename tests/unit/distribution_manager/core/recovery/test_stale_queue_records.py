@@ -9,8 +9,8 @@ from distribution_manager.core.etcd.records import QueueMetadata, encode_record,
 from distribution_manager.core.events import QueueRecordRestored
 from distribution_manager.core.queue_config.queue_attributes import configure_commands, decode_queue
 from shadowq.protocol.commands import Content, Send
-from tests.cluster.cluster import QUEUE_ID, SHARD
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import QUEUE_ID, SHARD
+from tests.simulation.cluster.virtual_cluster import World
 
 KEY = meta_key(QUEUE_ID)
 MINUTE_MS = 60_000

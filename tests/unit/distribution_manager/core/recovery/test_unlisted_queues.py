@@ -22,10 +22,10 @@ from shadow_nodes.core.replica_answers import inspect
 from shadow_nodes.core.replica_checkpoints import make_checkpoint
 from shadowq.protocol.commands import Batch, Configure, Content, Receive, Restore, Seal, Send, decode_entry
 from shadowq.protocol.node_messages import Inspected, ListShards
-from tests.cluster.cluster import QUEUE_ID, SHARD
-from tests.cluster.faulty_etcd import Backup
-from tests.cluster.stopped_world import StoppedWorld, old_log
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import QUEUE_ID, SHARD
+from tests.simulation.cluster.faulty_etcd import Backup
+from tests.simulation.cluster.stopped_world import StoppedWorld, old_log
+from tests.simulation.cluster.virtual_cluster import World
 
 KEYS = (queue_key("q"), meta_key(QUEUE_ID), shard_record_key(SHARD))
 FOUND_MS = UNLISTED_LOOK_MS + 1_000

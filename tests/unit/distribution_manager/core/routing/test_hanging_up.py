@@ -8,8 +8,8 @@ import pytest
 
 from distribution_manager.core.manager_messages import Verdict
 from shadowq.protocol.commands import Batch, Content, Receive, Send
-from tests.cluster.cluster import SHARD
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.virtual_cluster import World
 
 
 def poll(world: World, manager: str) -> Any:

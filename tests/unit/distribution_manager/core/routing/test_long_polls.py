@@ -10,9 +10,9 @@ from distribution_manager.core.request import on_grid
 from shadowq.protocol.commands import Batch, ChangeVisibility, Content, Receive, Send
 from shadowq.protocol.limits import OPERATION_HOLD_MS, PULSE_INTERVAL_MS, WAIT_MS_MAX
 from shadowq.protocol.node_messages import Append, Confirm, Stale
-from tests.cluster.cluster import SHARD
-from tests.cluster.sharded_world import ShardedWorld, bodies
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.sharded_world import ShardedWorld, bodies
+from tests.simulation.cluster.virtual_cluster import World
 
 EMPTY = (Verdict.DONE, Batch([]))
 SEND = Send([Content("body", group_id="g", deduplication_id="d")])

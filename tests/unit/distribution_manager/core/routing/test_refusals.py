@@ -10,8 +10,8 @@ from distribution_manager.core.routing.flow_control import OVERLOADED, FlowContr
 from distribution_manager.core.routing.nearby_replica import NearbyReplicas
 from shadowq.protocol.commands import Batch, Content, Receive, Send
 from shadowq.protocol.limits import OPERATION_HOLD_MS
-from tests.cluster.cluster import SHARD
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.virtual_cluster import World
 
 DONE = (Verdict.DONE, None, None)
 

@@ -20,8 +20,8 @@ from distribution_manager.core.overload.operation_costs import held_bytes
 from shadowq.protocol.commands import Batch, Content, Receive, Refusal, Refused, Result, Send
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, MIB, OPERATION_HOLD_MS
 from shadowq.protocol.node_messages import Appended
-from tests.cluster.cluster import SHARD
-from tests.cluster.virtual_cluster import Answer, World
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.virtual_cluster import Answer, World
 
 SEND = Send([Content("body")])
 DONE: Answer = (Verdict.DONE, None, None)

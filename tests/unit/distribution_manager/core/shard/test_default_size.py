@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from shadowq.protocol.commands import Accept, Content, Delete, OutboxMessage, Receive, Refusal, Refused, Send
-from tests.cluster.sharded_world import ShardedWorld
+from tests.simulation.cluster.sharded_world import ShardedWorld
 
 LARGE = Content("x" * 600)
 EVICTS = {

@@ -5,8 +5,8 @@ from msgspec.structs import replace
 
 from distribution_manager.core.etcd.records import encode_record, meta_key
 from shadowq.protocol.commands import Content, Receive, Send
-from tests.cluster.cluster import QUEUE_ID, SHARD
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import QUEUE_ID, SHARD
+from tests.simulation.cluster.virtual_cluster import World
 
 
 @pytest.mark.parametrize("sent_before_ms", [2_000, 100, 1, -100])

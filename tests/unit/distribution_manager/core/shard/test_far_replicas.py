@@ -6,7 +6,7 @@ import pytest
 
 from distribution_manager.core.etcd.records import Drain, encode_record, node_drain_key
 from distribution_manager.core.limits import RESULT_BOUND_MS, TIMEOUT_ROUND_TRIPS
-from tests.cluster.crowded_world import CrowdedWorld
+from tests.simulation.cluster.crowded_world import CrowdedWorld
 
 STEADY = {"duration_ms": 4_000, "step_ms": 20}
 

@@ -3,7 +3,7 @@
 import pytest
 
 from shadowq.protocol.commands import Bars, Content, Purge, Refusal, Refused, Send
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.virtual_cluster import World
 
 CALL = b"c" * 12
 

@@ -10,8 +10,8 @@ from distribution_manager.core.shard import logged_callers
 from distribution_manager.core.shard.logged_callers import Callers
 from shadowq.protocol.commands import Content, Open, Send, decode_entry
 from shadowq.protocol.limits import CALLERS_REPEATED_ENTRIES
-from tests.cluster.cluster import SHARD
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.virtual_cluster import World
 
 SEND = Send([Content("body")])
 

@@ -34,8 +34,8 @@ from shadowq.protocol.limits import (
     STANDARD_WINDOW_MESSAGES,
 )
 from shadowq.protocol.node_messages import Answered, Appended, Applied, Confirmed, Erase
-from tests.cluster.cluster import QUEUE_ID, SHARD
-from tests.cluster.virtual_cluster import Answer, World
+from tests.simulation.cluster.cluster import QUEUE_ID, SHARD
+from tests.simulation.cluster.virtual_cluster import Answer, World
 
 SEND = Send([Content("body")])
 DONE: Answer = (Verdict.DONE, None, None)

@@ -13,8 +13,8 @@ from shadowq.now import Now
 from shadowq.protocol.commands import Batch, Content, Receive, Send, Summary
 from shadowq.protocol.limits import MIB, RESULTS_BYTES_MAX
 from shadowq.protocol.node_messages import LOG_START, Answered, AnswerState, Token, encode_frame
-from tests.cluster.cluster import SHARD
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.virtual_cluster import World
 
 
 def test_a_new_primary_computes_the_results_at_once() -> None:

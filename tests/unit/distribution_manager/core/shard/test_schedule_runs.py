@@ -13,9 +13,9 @@ from distribution_manager.core.queue_config.queue_attributes import settings_of
 from shadowq.protocol.commands import Configure
 from shadowq.protocol.message_rules import unpack_attributes
 from shadowq.protocol.task_options import SCHEDULED_TIMESTAMP
-from tests.cluster.cluster import QUEUE_ID, SHARD
-from tests.cluster.process import EPOCH_MS
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import QUEUE_ID, SHARD
+from tests.simulation.cluster.process import EPOCH_MS
+from tests.simulation.cluster.virtual_cluster import World
 
 DAY_MS = 24 * 3_600_000
 PERIOD_MS = 2_000

@@ -42,8 +42,8 @@ from shadowq.protocol.limits import (
     SILENCE_BOUND_MS,
 )
 from shadowq.protocol.tasks import TaskOptions
-from tests.cluster.cluster import SHARD
-from tests.cluster.virtual_cluster import Answer, World
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.virtual_cluster import Answer, World
 
 SEND = Send([Content("body")])
 TRACED = Content("x", trace_header="t" * 1_024)

@@ -5,8 +5,8 @@ import pytest
 from distribution_manager.core import change_reasons
 from distribution_manager.core.shard.traffic import RATE_SLOTS_MAX, SLOT_MS, WEIGHT_HALF_LIFE_MS, Rates, Traffic
 from shadowq.protocol.commands import Content, Receive, Send
-from tests.cluster.cluster import SHARD
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.virtual_cluster import World
 
 
 def test_rates_are_averages_over_the_newest_slots() -> None:

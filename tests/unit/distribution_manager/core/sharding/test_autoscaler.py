@@ -10,7 +10,7 @@ from distribution_manager.core.moves.promotion_config import PromotionConfig
 from distribution_manager.core.placement.placement import NotEnoughRegionsError
 from distribution_manager.core.sharding.scaling_policy import Demand, choose_open
 from shadowq.protocol.commands import Content, Receive, Refusal, Refused, Send
-from tests.cluster.sharded_world import ShardedWorld, bodies
+from tests.simulation.cluster.sharded_world import ShardedWorld, bodies
 
 
 @pytest.mark.slow

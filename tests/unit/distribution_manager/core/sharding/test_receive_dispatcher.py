@@ -8,7 +8,7 @@ from distribution_manager.core.limits import FAR_SIGNAL_DELAY_MS, SHARD_LEAD_MAX
 from distribution_manager.core.manager_messages import Forward, Verdict
 from shadowq.protocol.commands import Content, Receive, Send, Submit, Watch
 from shadowq.protocol.tasks import TaskOptions
-from tests.cluster.sharded_world import QUORUM_MS, ShardedWorld, bodies
+from tests.simulation.cluster.sharded_world import QUORUM_MS, ShardedWorld, bodies
 
 LOCAL_MS = 6
 """For the ways within a region."""

@@ -22,7 +22,7 @@ from shadowq.protocol.commands import (
     Sent,
 )
 from shadowq.protocol.node_messages import Answered, Applied
-from tests.cluster.sharded_world import ShardedWorld, bodies
+from tests.simulation.cluster.sharded_world import ShardedWorld, bodies
 
 CALL = b"c" * FINGERPRINT_BYTES
 STORED = (Verdict.DONE, None)

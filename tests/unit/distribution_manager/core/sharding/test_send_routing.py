@@ -6,7 +6,7 @@ import pytest
 
 from shadowq.protocol.commands import FINGERPRINT_BYTES, Content, Refusal, Refused, Sent, Submit, TaskOffer
 from shadowq.protocol.tasks import ANY_SHARD_KEY_PREFIX, TaskOptions
-from tests.cluster.sharded_world import ShardedWorld
+from tests.simulation.cluster.sharded_world import ShardedWorld
 
 CALL = b"c" * FINGERPRINT_BYTES
 

@@ -20,10 +20,10 @@ from distribution_manager.core.limits import LOCK_OVERDUE_MS, UNREACHED_MS
 from distribution_manager.core.metadata.etcd_cache import Directory
 from shadowq.protocol.commands import Content, Receive, Refusal, Refused, Send
 from shadowq.protocol.node_messages import Appended
-from tests.cluster.cluster import SHARD
-from tests.cluster.crowded_world import CrowdedWorld
-from tests.cluster.sharded_world import ShardedWorld, bodies
-from tests.cluster.virtual_cluster import World
+from tests.simulation.cluster.cluster import SHARD
+from tests.simulation.cluster.crowded_world import CrowdedWorld
+from tests.simulation.cluster.sharded_world import ShardedWorld, bodies
+from tests.simulation.cluster.virtual_cluster import World
 
 FOR_EVER_MS = 10**9
 

@@ -1,6 +1,6 @@
 """SNS takes the way of SQS through the endpoint: signatures, permissions, admission, the log, usage and traces.
 
-tests/conformance/test_topics.py has the operations themselves.
+tests/integration/conformance/test_topics.py has the operations themselves.
 """
 
 from __future__ import annotations

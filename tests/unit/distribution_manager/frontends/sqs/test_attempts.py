@@ -17,7 +17,7 @@ import pytest
 from distribution_manager.service.retry_headers import first_attempts, invocation_of
 from shadowq.protocol.commands import FIRST_ATTEMPT, UNNUMBERED
 from shadowq_dev.testing import ShadowQ
-from tests.cluster.faulty_etcd import FaultyCoordination, FaultyEtcd
+from tests.simulation.cluster.faulty_etcd import FaultyCoordination, FaultyEtcd
 
 FIRST, SECOND = {"amz-sdk-request": "attempt=1; max=3"}, {"amz-sdk-request": "attempt=2; max=3"}
 LIBCURL = FIRST | {"user-agent": "aws-sdk-php/3"}
