@@ -66,8 +66,6 @@ def pytest_runtest_teardown(item: pytest.Function, nextitem: pytest.Item | None)
 
 def pytest_itemcollected(item: pytest.Item) -> None:
     """With ``--dist loadgroup``, one worker runs all tests of a file, or of a serial directory."""
-    if not item.nodeid.startswith("tests/unit/"):
-        item.add_marker(pytest.mark.medium)
     if item.config.getoption("loadgroup", False):
         file = item.nodeid.partition("::")[0]
         item.add_marker(pytest.mark.xdist_group(next(filter(file.startswith, SERIAL_DIRECTORIES), file)))

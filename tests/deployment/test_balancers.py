@@ -38,7 +38,7 @@ from tests.certificates import certify, make_authority
 from tests.deployment.conftest import make_certificate
 from tests.waiting import until, wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 FILES = Path(__file__).parents[2] / "deploy" / "balancers"
 KEY, SECRET = "BALANCED", "balanced-secret-0123456789"

@@ -20,7 +20,7 @@ from tests.backups import Place, shadowq
 from tests.distant_regions import links_on_a_line
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 PLACES_MS = {"home": 0, "b": 80, "c": 90}
 LINKS = links_on_a_line(PLACES_MS)

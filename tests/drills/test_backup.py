@@ -27,7 +27,7 @@ from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.backups import Place, shadowq
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
 
 CONNECTIONS = 64
 BACKOFF_S = 0.5

@@ -20,7 +20,7 @@ from shadowq_tools.local_cluster.state import Member
 from tests.judgement import check
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 
 BUSY = ("one", "two", "one.fifo", "two.fifo")
 NEVER_USED = ("w", "x", "y", "z")

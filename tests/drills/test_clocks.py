@@ -19,7 +19,6 @@ from tests.fake_clocks import LIBRARIES, FakeClocks
 from tests.judgement import check
 
 pytestmark = [
-    pytest.mark.cluster,
     pytest.mark.long,
     pytest.mark.timeout(300),
     pytest.mark.skipif(not LIBRARIES, reason="without libfaketime"),

@@ -22,7 +22,6 @@ from tests.postgres_server import PostgresServer, options_for
 from tests.waiting import wait_for
 
 pytestmark = [
-    pytest.mark.cluster,
     pytest.mark.timeout(1200),
     pytest.mark.skipif(sys.platform != "linux", reason="needs several loopback addresses, and GNU sed"),
 ]

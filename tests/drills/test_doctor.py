@@ -45,7 +45,7 @@ from tests.releases import python_of, unpack
 from tests.small_disks import small_disks
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 REGIONS = ["a", "b", "c"]
 WAIT_S = 60.0

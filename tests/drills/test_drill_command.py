@@ -29,7 +29,7 @@ from tests.drills.fis_stand_in import fis_stand_in
 from tests.waiting import wait_for
 from tools.jepsen.check import check
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(1000)]
+pytestmark = pytest.mark.timeout(1000)
 
 ROOT = Path(__file__).parents[2]
 REGION = ("node-us-east-1", "manager-us-east-1")

@@ -18,7 +18,7 @@ from tests.drills.lean_workload import LeanWorkload
 from tests.judgement import check
 from tests.supervisor import run
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(200)]
+pytestmark = pytest.mark.timeout(200)
 
 LEAVING, *STAYING = REGIONS = ["r1", "r2", "r3"]
 QUEUES = ("busy", "unused")

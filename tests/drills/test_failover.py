@@ -23,7 +23,7 @@ from tests.drills.databases import Databases
 from tests.judgement import check
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 REPLICAS = 3
 BEFORE_S, DURING_S, AFTER_S = 2.0, 4.0, 2.0

@@ -24,7 +24,7 @@ from tests.drills.databases import Databases
 from tests.small_disks import DISK_BYTES, fill, small_disks
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 BODY_BYTES = 200 * KIB
 SENDS_MAX = DISK_BYTES // BODY_BYTES

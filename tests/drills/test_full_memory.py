@@ -20,7 +20,7 @@ from tests.unit.shadow_nodes.test_process import Process, processes
 
 __all__ = ["processes"]
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.timeout(120)
 
 MEMORY_MAX = 160 * MIB
 """Less than a setting may say, so that it is full soon."""

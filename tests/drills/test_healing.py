@@ -18,7 +18,7 @@ from tests import faults
 from tests.judgement import check
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.timeout(400)
 
 REGIONS = ["us-east-1", "eu-west-1", "ap-southeast-1", "sa-east-1", "af-south-1"]
 HEAL_AFTER_S = "3"

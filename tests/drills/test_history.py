@@ -27,7 +27,7 @@ from tests.supervisor import run
 from tests.topic_clients import Clients
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 WAIT_S = 90
 

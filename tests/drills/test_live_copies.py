@@ -58,7 +58,7 @@ from tests.releases import load_releases, python_of, unpack
 from tests.unit.shadow_nodes.node_harness import LIFE, SHARD, TOKEN, Manager
 from tests.unit.shadow_nodes.test_process import Process
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
 
 AT_ITS_WORST = """
 import sys

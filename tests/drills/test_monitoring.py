@@ -32,7 +32,6 @@ from tools.reference.metrics import metrics_of
 
 PROGRAMS = ("prometheus", "prometheus-alertmanager")
 pytestmark = [
-    pytest.mark.cluster,
     pytest.mark.long,
     pytest.mark.timeout(600),
     pytest.mark.skipif(

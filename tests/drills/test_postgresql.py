@@ -25,7 +25,7 @@ from tests.waiting import wait_for
 
 __all__ = ["diagnose"]
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 
 A, B, C = NODES
 

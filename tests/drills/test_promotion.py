@@ -22,7 +22,7 @@ from tests import faults
 from tests.drills.lean_workload import LeanWorkload, Rate
 from tests.judgement import check
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 HERE, THERE, FAR = REGIONS = ("us-east-1", "eu-west-1", "ap-southeast-1")
 LINKS = {

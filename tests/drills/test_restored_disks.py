@@ -24,7 +24,7 @@ from tests.drills.databases import Databases
 from tests.judgement import check
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
 NODES = ["node-us-east-1", "node-eu-west-1", "node-ap-southeast-1"]
 QUEUES = ("orders", "steps.fifo")

@@ -26,7 +26,7 @@ from tests.proxies import running_proxy
 from tests.releases import Release, load_releases, python_of, unpack
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300), needs_history]
+pytestmark = [pytest.mark.timeout(300), needs_history]
 
 REPLICAS = 3
 DRAIN_TIMEOUT_S = 90.0

@@ -19,7 +19,7 @@ from tests.distant_regions import links_on_a_line
 from tests.drills.test_failover import BEFORE_S, drill
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
 PLACES_MS = {"a": 0, "b": 40, "c": 80}
 KILLED = {"owner": ("manager",), "node": ("node",), "region": ("manager", "node")}

@@ -33,7 +33,7 @@ from tests import faults
 from tests.proxies import running_proxy
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 REGIONS = ("a", "b", "c")
 RUSH = 100

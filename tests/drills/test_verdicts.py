@@ -15,7 +15,7 @@ from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.state import SECRET_FILE
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
 LOST = ("manager-a", "node-a", "manager-b", "node-b")
 WAIT_S = 60

@@ -19,8 +19,6 @@ from shadowq_tools.local_cluster import status
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.waiting import until, wait_for
 
-pytestmark = pytest.mark.cluster
-
 REGIONS = ["a", "b", "c"]
 BLOWS = ["owner", "manager", "region", "owner"]
 

@@ -33,8 +33,6 @@ from shadowq_tools.local_cluster.state import ClusterState, Member
 from tests.integration.tasks.client import entry
 from tests.waiting import wait_for_caches
 
-pytestmark = pytest.mark.cluster
-
 REGIONS = ["near", "far"]
 WAIT_S = 20.0
 OTHER_ACCOUNT = "111122223333"

@@ -22,8 +22,6 @@ from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.integration.test_releases import needs_history
 from tests.releases import REPOSITORY, load_releases, python_of, unpack
 
-pytestmark = pytest.mark.cluster
-
 OPERATE = {
     "undo",
     "promote",

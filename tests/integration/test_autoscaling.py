@@ -21,7 +21,6 @@ from tests.integration.tasks.client import Queue, entry
 from tests.waiting import wait_for
 
 pytestmark = [
-    pytest.mark.cluster,
     pytest.mark.slow,
     pytest.mark.timeout(600),
     pytest.mark.skipif(not shutil.which("prometheus"), reason="Prometheus is missing: apt-get install prometheus"),

@@ -25,7 +25,6 @@ from tests.small_disks import fill, small_disks
 from tests.waiting import wait_for
 
 pytestmark = [
-    pytest.mark.cluster,
     pytest.mark.long,
     pytest.mark.skipif(not (shutil.which("minio") and shutil.which("mc")), reason="no MinIO: run make test-s3"),
 ]

@@ -28,7 +28,6 @@ from tests.waiting import wait_for
 
 # ruff: noqa: F811 - the fixtures are imported
 
-pytestmark = pytest.mark.cluster
 
 STEERING = "\x1b[2J\x9b31m\u202e\n  redrive      rm -rf"
 

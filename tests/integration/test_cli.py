@@ -19,8 +19,6 @@ from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.ports import free_run
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.cluster
-
 REGIONS = ["us-east-1", "eu-west-1", "ap-southeast-1"]
 WAIT_S = 90.0
 

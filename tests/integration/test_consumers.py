@@ -27,8 +27,6 @@ from tests.integration.conformance.conftest import make_client
 from tests.integration.tasks.client import Queue, entry
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.cluster
-
 WAIT_S = 30.0
 ABSENT_S = 3
 

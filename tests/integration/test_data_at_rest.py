@@ -23,7 +23,7 @@ from tests.integration.tasks.client import Queue
 from tests.simulation.cluster.bit_rot import flip
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+pytestmark = pytest.mark.slow
 
 WAIT_S = 120
 NODES = ["node-a", "node-b"]

@@ -22,7 +22,7 @@ from shadowq_tools.local_cluster.plan import claim_ports, plan
 from shadowq_tools.local_cluster.processes import ProcessId, ProcessState, identify, send_signal, state_of
 from shadowq_tools.local_cluster.state import ClusterState, Member, load_state, save_state
 
-pytestmark = [pytest.mark.slow, pytest.mark.cluster]
+pytestmark = pytest.mark.slow
 
 FAKE_UP = Path(__file__).with_name("fake_up.py")
 FakeCommands = runpy.run_path(str(FAKE_UP))["FakeCommands"]

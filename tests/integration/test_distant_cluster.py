@@ -19,7 +19,7 @@ from shadowq_tools.local_cluster.distances import Distances
 from shadowq_tools.local_cluster.etcd_members import make_leader
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.slow, pytest.mark.cluster, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 
 def test_a_region_goes_dark_with_the_leader_of_etcd(tmp_path: Path) -> None:

@@ -17,7 +17,6 @@ from shadowq_tools.local_cluster.commands import Commands
 from tests.waiting import wait_for
 
 
-@pytest.mark.cluster
 @pytest.mark.long
 @pytest.mark.skipif(sys.version_info >= (3, 15), reason="onnxruntime has no build for Python 3.15")
 def test_a_noisy_queue_chooses_the_learned_forecast(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

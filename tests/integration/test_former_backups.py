@@ -18,7 +18,7 @@ from tests.integration.test_releases import needs_history
 from tests.integration.test_upgrade import Release, bodies, receive
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_history]
+pytestmark = [pytest.mark.slow, needs_history]
 each_release = pytest.mark.parametrize(
     "former", [one for one in releases.with_commits() if one.cluster_version > 1], ids=lambda one: one.version
 )

@@ -31,7 +31,6 @@ def contents(folder: Path) -> dict[Path, bytes]:
     return {file: file.read_bytes() for file in folder.rglob("*") if file.is_file()}
 
 
-@pytest.mark.cluster
 def test_an_encrypted_store_opens(former, tmp_path):
     (tmp_path / "key").write_text("5f" * 32)
     commands, sent = EncryptingCommands(former, tmp_path / "tree"), ["SECRET", "SECRET" * 30_000]

@@ -17,8 +17,6 @@ from tests.integration.tasks.client import Queue, bodies, entry
 from tests.topic_clients import Clients
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.cluster
-
 CELERY_TASK = json.dumps({"headers": {"task": "shop.mail"}, "properties": {}})
 SHARDED_FIFO = {
     "fifo": True,

@@ -23,8 +23,6 @@ from tests.dns_server import DnsThread
 from tests.supervisor import run
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.cluster
-
 WAIT_S = 60.0
 until = partial(wait_for, within_s=WAIT_S)
 REGIONS = ["r1", "r2", "r3"]

@@ -15,7 +15,6 @@ from tests.backups import shadowq
 from tests.topic_clients import QUEUE_ARN, TOPIC_ARN, Clients
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.cluster
 until = partial(wait_for, within_s=60)
 
 

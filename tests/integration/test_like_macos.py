@@ -15,7 +15,7 @@ from shadow_nodes.storage.log.segments import SEGMENTS
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.unit.shadowq_dev.test_program import client, running
 
-pytestmark = [pytest.mark.cluster, pytest.mark.skipif(sys.platform != "linux", reason="it disguises Linux")]
+pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="it disguises Linux")]
 
 
 @contextmanager

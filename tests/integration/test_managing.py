@@ -25,7 +25,6 @@ from tests.integration.tasks.client import Queue, bodies
 from tests.integration.test_access import GuardedCommands, code_of
 from tests.waiting import wait_for, wait_for_caches
 
-pytestmark = pytest.mark.cluster
 until = partial(wait_for, within_s=20)
 
 

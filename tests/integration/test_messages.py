@@ -26,7 +26,6 @@ from tests.integration.tasks.client import Queue, bodies, entry
 from tests.integration.test_operation_log import command
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.cluster
 Messages = Callable[[str], Any]
 
 

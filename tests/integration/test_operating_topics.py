@@ -28,7 +28,6 @@ from tests.backups import Place, shadowq
 from tests.topic_clients import QUEUE_ARN, TOPIC_ARN, Clients
 from tests.waiting import wait_for, wait_for_caches
 
-pytestmark = pytest.mark.cluster
 until = partial(wait_for, within_s=60)
 
 REGIONS = ["near", "far", "lonely"]

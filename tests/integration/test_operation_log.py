@@ -22,7 +22,7 @@ from shadowq_tools.local_cluster.commands import Commands
 from shadowq_tools.local_cluster.state import ClusterState, Member
 from tests.waiting import wait_for, wait_for_caches
 
-pytestmark = [pytest.mark.slow, pytest.mark.cluster]
+pytestmark = pytest.mark.slow
 
 REGIONS = ["near", "far", "away"]
 WAIT_S = 60.0

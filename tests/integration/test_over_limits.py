@@ -26,7 +26,7 @@ from shadowq.protocol.limits import MIB
 from shadowq.v1.token_key import token_key
 from tests.integration.workers.guarded import ADMIN, guarded_cluster
 
-pytestmark = [pytest.mark.cluster, pytest.mark.skipif(sys.platform != "linux", reason="needs prlimit and /proc")]
+pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="needs prlimit and /proc")]
 
 SPARE_BYTES = 160 * MIB
 MUCH = 7 * MIB

@@ -19,8 +19,6 @@ from tests.integration.conformance.conftest import make_client
 from tests.integration.tasks.client import Queue, bodies
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.cluster
-
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):

@@ -57,7 +57,6 @@ def test_a_shared_directory_stays_shared(tmp_path: Path) -> None:
     assert tmp_path.stat().st_mode & 0o7777 == 0o1777
 
 
-@pytest.mark.cluster
 def test_a_local_cluster_is_private(tmp_path: Path) -> None:
     (data := tmp_path / "data").mkdir()
     with LocalCluster(data, regions=["here"], port=0):

@@ -26,7 +26,6 @@ from tests.unit.distribution_manager.frontends.sqs.query_model import write_quer
 from tests.waiting import wait_for
 
 pytestmark = [
-    pytest.mark.cluster,
     pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed: it makes the certificates"),
 ]
 Connect = Callable[..., Any]

@@ -13,7 +13,7 @@ from botocore.config import Config
 from shadowq import Client, ClientError
 from tests.integration.workers.guarded import ADMIN, LEAVER, guarded_cluster
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+pytestmark = pytest.mark.slow
 
 
 async def test_quotas(tmp_path: Path) -> None:

@@ -32,7 +32,7 @@ from shadowq_tools.local_cluster.embedded_etcd import find_etcd
 from shadowq_tools.local_cluster.state import read_secret
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.slow, pytest.mark.cluster]
+pytestmark = pytest.mark.slow
 REGIONS = ["near", "far"]
 WAIT_S = 30.0
 until = partial(wait_for, within_s=WAIT_S)

@@ -17,7 +17,7 @@ from grpc_health.v1.health_pb2_grpc import HealthStub
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.slow, pytest.mark.cluster]
+pytestmark = pytest.mark.slow
 
 
 def test_a_starting_manager_waits_some_time_for_the_node_of_its_region(tmp_path: Path) -> None:

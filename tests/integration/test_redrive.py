@@ -16,8 +16,6 @@ from botocore.exceptions import BotoCoreError, ClientError
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.cluster
-
 REGIONS = ["near", "far"]
 WAIT_S = 60.0
 until = partial(wait_for, within_s=WAIT_S)

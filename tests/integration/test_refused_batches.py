@@ -14,7 +14,6 @@ from shadowq_tools.local_cluster.cluster import LocalCluster
 FIFO = {"FifoQueue": "true", "DeduplicationScope": "messageGroup", "FifoThroughputLimit": "perMessageGroupId"}
 
 
-@pytest.mark.cluster
 def test_a_full_fifo_queue_refuses_a_batch_as_a_whole_with_any_number_of_shards(tmp_path):
     def fill(url):
         for batch in range(11):

@@ -6,12 +6,9 @@ import subprocess
 import time
 from pathlib import Path
 
-import pytest
-
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.embedded_etcd import find_etcd
 
-pytestmark = pytest.mark.cluster
 WAIT_S = 30.0
 
 

@@ -20,7 +20,7 @@ from tests.backups import Place, shadowq
 from tests.integration.test_redrive import ARN, client
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = pytest.mark.long
 both_kinds = pytest.mark.parametrize("kind", ["", ".fifo"])
 FAST = {"FifoQueue": "true", "DeduplicationScope": "messageGroup", "FifoThroughputLimit": "perMessageGroupId"}
 BODIES = [f"{number:02}" for number in range(20)]

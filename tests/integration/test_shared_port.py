@@ -17,7 +17,7 @@ from shadowq_tools.local_cluster.processes import spawn
 from shadowq_tools.local_cluster.state import Member
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 
 @pytest.mark.long

@@ -37,7 +37,6 @@ from tests.etcd_server import EmbeddedEtcd
 from tests.waiting import wait_for
 
 pytestmark = [
-    pytest.mark.cluster,
     pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed: it makes the certificates"),
 ]
 WAIT_S = 30.0

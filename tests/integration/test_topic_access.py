@@ -17,8 +17,6 @@ from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.integration.tasks.client import Queue, bodies, entry
 from tests.integration.test_access import GuardedCommands, code_of, keys
 
-pytestmark = pytest.mark.cluster
-
 DENIED = "AuthorizationError"
 
 

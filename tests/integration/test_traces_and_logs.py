@@ -29,7 +29,7 @@ from shadowq_tools.local_cluster.commands import Commands
 from tests.otlp_receiver import Receiver, receiving
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.slow, pytest.mark.cluster]
+pytestmark = pytest.mark.slow
 
 REGIONS = ("a", "b", "c")
 LINES_PER_SECOND = 10

@@ -27,7 +27,7 @@ from tests.integration.test_releases import needs_history
 from tests.releases import python_of, unpack
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.slow, pytest.mark.cluster, needs_history]
+pytestmark = [pytest.mark.slow, needs_history]
 
 REGIONS = ["here", "there", "elsewhere"]
 LONG_S, SHORT_S = 600, 8

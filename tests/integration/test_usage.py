@@ -19,8 +19,6 @@ from shadowq_tools.local_cluster.commands import Commands
 from shadowq_tools.local_cluster.state import ClusterState, Member
 from tests.integration.test_redrive import client, until
 
-pytestmark = pytest.mark.cluster
-
 Shadowq = Callable[[str], str]
 
 

@@ -7,15 +7,11 @@ from pathlib import Path
 from platform import python_version
 from urllib.request import urlopen
 
-import pytest
-
 from shadowq.protocol.versions import NEWEST
 from shadowq.version import VERSION
 from shadowq_tools.local_cluster import status
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.waiting import wait_for
-
-pytestmark = pytest.mark.cluster
 
 PROCESSES = ["node-r1", "manager-r1"]
 

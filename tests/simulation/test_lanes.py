@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import pytest
-
 from shadowq.protocol.commands import NO_END, Settle, decode_entry
 from shadowq.protocol.node_messages import Append, Ask
 from tests.simulation.bounds import bounds
 from tests.unit.distribution_manager.core.test_dead_letter_targets import Site
 
 
-@pytest.mark.medium
 def test_a_queue_that_comes_back_gets_nothing_past_messages_whose_new_target_is_not_committed() -> None:
     """The next owner would send them there, too, and the queue would take them for repeats."""
     with bounds({"copies_per_delivery": 1}):

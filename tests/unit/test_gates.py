@@ -93,7 +93,7 @@ def test_a_leak_fails_its_own_file(tmp_path: Path) -> None:
     causing.write_text(f"{fixture}def test(cycle): cycle += [cycle, socket.socket()]\n")
     later.write_text("import gc\ndef test(): gc.unfreeze(); gc.collect()\n")
     (tmp_path / "pytest.ini").write_text(
-        "[pytest]\nmarkers = medium\nfilterwarnings = error:Exception ignored\n error::ResourceWarning\n"
+        "[pytest]\nfilterwarnings = error:Exception ignored\n error::ResourceWarning\n"
     )
     done = run(sys.executable, "-m", "pytest", "-p", "tests.conftest", cwd=tmp_path, PYTHONPATH=str(ROOT))
     assert re.findall(r"^(?:ERROR|FAILED) (.+)::", done.stdout, re.MULTILINE) == [causing.name], done

@@ -5,12 +5,10 @@ from __future__ import annotations
 from graphlib import TopologicalSorter
 
 import grimp
-import pytest
 
 PACKAGES = ("shadowq", "shadow_nodes", "distribution_manager", "shadowq_dev", "shadowq_tools")
 
 
-@pytest.mark.medium
 def test_there_is_no_import_cycle() -> None:
     graph = grimp.build_graph(*PACKAGES, cache_dir=None)
     imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}

@@ -12,8 +12,6 @@ from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
-import pytest
-
 ROOT = Path(__file__).parents[2]
 FILE = re.compile(r"(?<![\w./-])[\w./-]*\w\.py\b")
 LINK = re.compile(r"\]\(([^)\s]+)\)")
@@ -57,7 +55,6 @@ def tracked(*patterns: str) -> list[str]:
     return found.stdout.splitlines()
 
 
-@pytest.mark.medium
 def test_files_that_are_named_exist() -> None:
     """They may be named without the folders above them: ``shard/owner.py``."""
     known = {"/".join(path.split("/")[start:]) for path in tracked("*.py") for start in range(path.count("/") + 1)}

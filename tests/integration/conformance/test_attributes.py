@@ -15,7 +15,7 @@ from . import model
 from .conftest import Bench, eventually
 from .examples import ARN
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 RANGES = {
     "DelaySeconds": (0, 900),

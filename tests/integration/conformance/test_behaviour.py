@@ -20,7 +20,7 @@ from . import model
 from .conftest import Bench, eventually
 from .examples import ATTRIBUTES, TRACE
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 DELAYED = "ApproximateNumberOfMessagesDelayed"
 IN_FLIGHT = "ApproximateNumberOfMessagesNotVisible"

@@ -18,7 +18,7 @@ from . import model
 from .conftest import Bench
 from .examples import ARN, EXAMPLES
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 PREFIX = "AWS.SimpleQueueService."
 CODES = {

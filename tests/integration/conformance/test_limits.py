@@ -16,7 +16,7 @@ from . import model
 from .conftest import Bench
 from .examples import EXAMPLES
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 MIB = 2**20
 INVALID = "InvalidParameterValue"

@@ -18,7 +18,7 @@ from . import model
 from .conftest import CLIENT_REGION, OWNER_REGION, Bench
 from .examples import EXAMPLES, UNUSABLE
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 REQUIRED = [
     (operation, member)

@@ -16,7 +16,7 @@ from tests.waiting import wait_for_caches
 
 from .conftest import Bench, eventually
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 OWN = {
     "ShadowFactor": ("1", "2"),

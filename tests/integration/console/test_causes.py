@@ -13,7 +13,7 @@ from tests.integration.tasks.client import Queue
 from tests.integration.test_causes import dead_letters, letter
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
 
 def row(you: Visitor, text: str) -> Any:

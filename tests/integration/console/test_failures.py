@@ -13,7 +13,7 @@ from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.integration.console.visitor import Visitor
 from tests.saturations import BURST, KEY, OVERLOAD, rows
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 
 def render(task: Task) -> None:

@@ -12,7 +12,7 @@ from tests.integration.console.visitor import HOME, THIRD
 from tests.integration.tasks.client import Queue
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 
 
 def test_a_trace_shows_text_as_text_and_bodies_only_to_their_readers(you, sqs):

@@ -24,7 +24,7 @@ from tests.integration.tasks.client import Queue, bodies, entry
 from tests.integration.test_operation_log import command
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
 HOSTILE = "<img src=//evil.test/x onerror=alert(1)></pre><script>alert(1)</script>${alert(1)}\u202e"
 SHOP = {

@@ -20,7 +20,7 @@ from tests.integration.tasks.client import Queue
 from tests.releases import REPOSITORY
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 MANAGER_SETTINGS = ("--consumer-window-s=3",)
 OTHER_QUEUES = ("audit", "emails", "fraud-checks", "invoices")

@@ -11,7 +11,7 @@ from tests.integration.console.visitor import OTHER
 from tests.integration.tasks.client import Queue
 from tests.topic_clients import Clients
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
 
 def names_its_cluster(you, cluster):

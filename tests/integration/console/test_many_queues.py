@@ -9,7 +9,7 @@ import pytest
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.integration.console.visitor import OTHER, Visitor, for_each
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(1_800)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1_800)]
 
 
 def test_ten_thousand_queues(you: Visitor, cluster: LocalCluster, sqs: Any) -> None:

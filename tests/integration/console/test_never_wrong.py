@@ -12,7 +12,7 @@ from tests.integration.test_causes import dead_letters, fail_all, letter
 from tests.topic_clients import Clients
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
 
 def test_old_figures_say_so_and_a_group_is_deleted_as_it_was_counted(you, cluster, sqs):

@@ -19,7 +19,7 @@ from tests.integration.console.visitor import HOME, PLACES_MS, Visitor, for_each
 from tests.integration.tasks.client import Queue
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
 
 class WithHttps(Commands):

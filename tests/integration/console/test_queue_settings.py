@@ -11,7 +11,7 @@ from tests.integration.console.test_in_a_browser import HOSTILE
 from tests.integration.console.visitor import Visitor
 from tests.integration.tasks.client import Queue
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
 YEARLY = {"cron": "30 2 1 7 *", "timeZone": "Asia/Tokyo", "body": '{"pin":"hush"}', "attributes": {"for": "hush too"}}
 

@@ -11,7 +11,7 @@ from tests.integration.console.test_in_a_browser import HOSTILE
 from tests.integration.console.visitor import HOME, OTHER, THIRD, Visitor
 from tests.topic_clients import QUEUE_ARN, Clients
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
 
 def test_a_topic_with_a_stuck_and_a_missing_subscriber(you: Visitor, cluster: LocalCluster) -> None:

@@ -16,7 +16,7 @@ from tests.integration.conformance.conftest import make_client
 from tests.integration.console.visitor import OTHER, THIRD, Visitor, for_each
 from tests.integration.tasks.client import Queue
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 MANAGER_SETTINGS = ("--consumer-window-s=3", "--no-consumer-after-s=5")
 HOSTILE = "<script>alert(1)</script><img/src=//evil.test/x>"

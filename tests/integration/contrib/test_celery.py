@@ -23,8 +23,6 @@ from tests.integration.contrib.conftest import SENDER, WAIT_S, Workers, is_empty
 from tests.integration.contrib.failures import fail_managers_and_a_worker
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.cluster
-
 
 @contextlib.contextmanager
 def client(url: str) -> Iterator[Celery]:

@@ -20,7 +20,6 @@ from tests.integration.contrib.test_celery import start
 from tests.integration.contrib.test_celery_results import client
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.cluster
 ALONE = "--without-mingle --without-gossip --without-heartbeat"
 LOST = "billiard.exceptions.WorkerLostError"
 

@@ -45,7 +45,6 @@ def work(workers, name, url, backend):
     wait_for(lambda: is_empty(queues_at(url), "celery"), WAIT_S)
 
 
-@pytest.mark.cluster
 @pytest.mark.parametrize("is_ours", [True, pytest.param(False, marks=pytest.mark.long)])
 def test_tasks_that_come_back_get_their_new_outcomes(dev, url, workers, is_ours):
     backend = url if is_ours else f"db+sqlite:///{workers.folder}/results"
@@ -77,7 +76,6 @@ def test_tasks_that_come_back_get_their_new_outcomes(dev, url, workers, is_ours)
         assert workers.who_ran("release").count("broken") == (4 + 6 if is_ours else 2 + 4)
 
 
-@pytest.mark.cluster
 def test_a_retry_and_a_replacement_keep_group_priority_and_deadline(dev, url, app, workers):
     options = {"MessageGroupId": "acme", "priority": 9, "expires": 86_400}
     app.send_task("later", ["retry"], **options)

@@ -352,7 +352,6 @@ def test_a_chord_that_fails_says_why(dev: ShadowQ, app: Celery, reason: str) -> 
     assert bodies_sent(dev) == []
 
 
-@pytest.mark.cluster
 @pytest.mark.long
 def test_with_tls_and_keys_a_result_that_is_too_large_fails_its_task(cluster: LocalCluster, workers: Workers) -> None:
     url = url_of(cluster)
@@ -375,7 +374,6 @@ def test_with_tls_and_keys_a_result_that_is_too_large_fails_its_task(cluster: Lo
     assert f"The result backend cannot use the queue {QUEUE}" in workers.log("b")
 
 
-@pytest.mark.cluster
 @pytest.mark.long
 @pytest.mark.parametrize("loss", ["killed", "dark"])
 def test_results_and_a_chord_survive_their_region(tmp_path: Path, workers: Workers, loss: str) -> None:

@@ -372,7 +372,6 @@ def test_errors_are_djangos() -> None:
         tasks.add.enqueue(1, 2)
 
 
-@pytest.mark.cluster
 def test_the_command_runs_by_priority_and_finishes_before_it_stops(workers: Workers) -> None:
     for priority in (0, -50, 50, -1, 1):
         tasks.note.using(priority=priority).enqueue(priority)
@@ -387,7 +386,6 @@ def test_the_command_runs_by_priority_and_finishes_before_it_stops(workers: Work
 
 
 @pytest.mark.long
-@pytest.mark.cluster
 def test_a_task_that_kills_its_workers_ends(url: str, workers: Workers) -> None:
     with options(URL=url, LEASE_SECONDS=2, MAX_ATTEMPTS=2):
         result = tasks.crash.enqueue()
@@ -397,7 +395,6 @@ def test_a_task_that_kills_its_workers_ends(url: str, workers: Workers) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.cluster
 def test_a_task_that_kills_its_workers_spares_its_neighbours(url: str, workers: Workers) -> None:
     with options(URL=url, LEASE_SECONDS=2, MAX_ATTEMPTS=2):
         healthy = [tasks.pause.enqueue(2) for _ in range(2)]
@@ -408,7 +405,6 @@ def test_a_task_that_kills_its_workers_spares_its_neighbours(url: str, workers: 
 
 
 @pytest.mark.long
-@pytest.mark.cluster
 def test_managers_and_a_worker_fail(cluster: LocalCluster, workers: Workers) -> None:
     with options(URL=url_of(cluster)):
         for name in "ab":
@@ -426,7 +422,6 @@ def test_managers_and_a_worker_fail(cluster: LocalCluster, workers: Workers) -> 
 
 
 @pytest.mark.long
-@pytest.mark.cluster
 def test_one_trace_from_sender_over_the_cluster_to_worker(tmp_path: Path) -> None:
     with one_trace(tmp_path) as (url, trace_id), options(URL=url), working():
         assert finished(tasks.trace_id.enqueue()).return_value == trace_id

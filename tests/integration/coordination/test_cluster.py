@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 else:
     Bench = Any
 
-pytestmark = [pytest.mark.slow, pytest.mark.cluster, pytest.mark.timeout(60)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(60)]
 
 
 def is_leader(member: EmbeddedEtcd) -> bool:

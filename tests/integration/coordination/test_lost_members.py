@@ -19,7 +19,7 @@ from tests.etcd_server import EmbeddedEtcd
 from tests.integration.coordination.test_security import enable_passwords
 from tests.waiting import until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(60)]
+pytestmark = pytest.mark.timeout(60)
 
 
 async def test_a_manager_moves_to_the_recovered_etcd_and_never_back(bench, tmp_path: Path) -> None:

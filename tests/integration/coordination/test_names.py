@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 else:
     Bench = Any
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(60)]
+pytestmark = pytest.mark.timeout(60)
 
 SERVICE = "_etcd-client._tcp.example.org"
 

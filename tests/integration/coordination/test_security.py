@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 else:
     Bench = Any
 
-pytestmark = [pytest.mark.slow, pytest.mark.cluster, pytest.mark.timeout(60)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(60)]
 
 PUT = Transaction([], [Put("key", b"value", leased=True)])
 

@@ -18,7 +18,7 @@ from tests.integration.kafka.brokers import NOIDA, WAIT_S, Broker, started
 from tests.integration.kafka.site import Site
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 
 def test_keys_are_groups_and_headers_are_attributes(broker: Broker, site: Site) -> None:

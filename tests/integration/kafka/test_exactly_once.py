@@ -20,8 +20,6 @@ from tests.integration.kafka.brokers import WAIT_S, Broker
 from tests.integration.kafka.site import Site
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.cluster
-
 MESSAGES = 100_000
 KEYS = 97
 SENDERS = 16

@@ -88,7 +88,6 @@ def test_a_relay_passes_the_proxy(server, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.cluster
 def test_a_bridge_with_tls_and_a_key_reports_to_metrics_and_doctor(tmp_path, capsys):
     def refused():
         lines = cluster.client("manager-one").get_bytes("/metrics").decode().splitlines()

@@ -31,7 +31,7 @@ from tests.integration.outbox.processes import (
     worker,
 )
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+pytestmark = pytest.mark.slow
 
 ALL = {"grants": [{"actions": ["*"], "queues": ["*"]}]}
 KEYS = {

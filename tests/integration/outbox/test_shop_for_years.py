@@ -28,7 +28,7 @@ from tests.integration.outbox.test_shop_under_faults import check_tasks
 from tests.postgres_server import PostgresServer
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(2400)]
 
 ROOT = Path(__file__).parents[3]
 BURST, HOUR_OF_ORDERS, CUSTOMERS = 30_000, 1_200, 5

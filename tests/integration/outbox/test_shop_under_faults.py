@@ -35,7 +35,7 @@ from tests.integration.outbox.processes import (
     worker,
 )
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+pytestmark = pytest.mark.slow
 
 TABLES = """CREATE TABLE orders (number serial, job text);
 CREATE TABLE customers AS SELECT generate_series(0, 2) AS id, 0 AS orders"""

@@ -19,8 +19,6 @@ from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.integration.sqs_bridge.servers import WAIT_S, Queue, Server, Sqs
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.cluster
-
 GROUPS = 97
 BACKLOG_MAX = {"moto": 300, "shadowq": 3_000}
 """Each call to moto costs as much as its queue is deep."""

@@ -24,8 +24,6 @@ from shadowq_tools.cli import main
 from tests.integration.sqs_bridge.servers import WAIT_S, Queue, Server, Sqs
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.cluster
-
 ATTRIBUTES = {
     "text": {"DataType": "String.mine", "StringValue": "größer <&>"},
     "number": {"DataType": "Number", "StringValue": "1.5"},

@@ -25,13 +25,11 @@ def present(tmp_path_factory: pytest.TempPathFactory) -> set[str]:
     return probe(REPOSITORY, tmp_path_factory.mktemp("surface"))
 
 
-@pytest.mark.cluster
 def test_all_that_the_last_release_shows_is_still_there(present: set[str]) -> None:
     lacking = gone(promised(), present)
     assert not lacking, "keep these, or give each an upgrade step and add it to REMOVED:\n" + "\n".join(lacking)
 
 
-@pytest.mark.cluster
 @pytest.mark.parametrize("process", ["manager", "node"])
 def test_the_reference_has_every_scraped_metric_with_its_type_and_labels(process: str, present: set[str]) -> None:
     found = re.findall(rf"^metric {process} (shadowq_\w+)[ {{](\w+)}}?$", "\n".join(present), re.MULTILINE)
@@ -57,7 +55,6 @@ def test_what_counts_as_gone(former: str, now: str, is_gone: bool) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.cluster
 @needs_history
 def test_the_recorded_surface_is_that_of_the_last_release(tmp_path: Path) -> None:
     found, kept = probe_release(with_commits()[-1], tmp_path), recorded()
@@ -84,7 +81,6 @@ REMOVALS = {
 
 
 @pytest.mark.long
-@pytest.mark.cluster
 @needs_history
 def test_a_removal_of_each_kind_is_found(tmp_path: Path) -> None:
     unpack("HEAD", tree := tmp_path / "tree")

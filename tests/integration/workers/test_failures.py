@@ -95,7 +95,6 @@ async def test_a_process_tells_its_traceback(client: Client) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.cluster
 async def test_the_command_shows_failures(tmp_path: Path) -> None:
     def messages(*arguments: str) -> str:
         command = [sys.executable, "-m", "distribution_manager", "messages", *arguments, "--data", str(tmp_path)]

@@ -41,7 +41,7 @@ from tests.integration.workers.streams import OK, report, take
 from tests.otlp_receiver import Receiver, receiving
 from tests.waiting import until, wait_for
 
-pytestmark = [pytest.mark.slow, pytest.mark.cluster]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")

@@ -188,7 +188,6 @@ async def test_a_model_passes_through_a_chain():
     assert job.result().model_fields_set == {"user", "password", "keys", "cost"}
 
 
-@pytest.mark.medium
 def test_other_values_do_not_import_pydantic():
     program = (
         "import sys; from shadowq.worker.serialization import Signature;"

@@ -41,7 +41,6 @@ def test_celery_does_the_same_in_more_lines() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.cluster
 def test_every_step_is_done_though_a_region_is_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(SHOP)
     shop, client, workers = import_module("shop"), BlockingClient(), {}

@@ -24,7 +24,7 @@ from shadowq_tools.local_cluster.distances import Distances
 from tests.postgres_server import ABSENT, PASSWORD, USER, PostgresServer, programs
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.skipif(programs() is None, reason=ABSENT)]
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(programs() is None, reason=ABSENT)]
 
 
 def edited(source: str, *changes: tuple[str, str]) -> str:

@@ -726,7 +726,6 @@ print(Signature("f", f).shape())
 """
 
 
-@pytest.mark.medium
 def test_the_shape_is_the_same_in_every_process():
     def shape(module, seed):
         return subprocess.check_output([sys.executable, "-c", SHAPED, module], env={"PYTHONHASHSEED": seed}, text=True)

@@ -18,8 +18,6 @@ from tests.integration.workers.guarded import ADMIN, guarded_cluster
 from tests.integration.workers.web_app import app
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.cluster
-
 WAIT_S = 60
 GUNICORN = (
     "gunicorn tests.integration.workers.web_app:wsgi --bind fd://{} "

@@ -101,7 +101,6 @@ def is_accepted(data: Path) -> bool:
     return True
 
 
-@pytest.mark.medium
 def test_a_copy_across_a_start_and_a_stop_is_accepted_only_if_it_is_whole(node: Node, tmp_path: Path) -> None:
     """The mark, each half of the database, and the segment are read at any of four moments."""
     moments, accepted = [], []

@@ -61,7 +61,6 @@ async def test_a_copy_whose_reader_stops_delays_nobody_and_ends(
         await response.read()
 
 
-@pytest.mark.medium
 async def test_an_aborted_copy_leaves_nothing_behind(start_node, connect, session, routes, caplog) -> None:
     """Not even an error in the log: a node that has read all may close before the stream's last bytes, too."""
     server = await start_node(MemoryStore("a"))
@@ -73,7 +72,6 @@ async def test_an_aborted_copy_leaves_nothing_behind(start_node, connect, sessio
     assert "Error handling request" not in caplog.text
 
 
-@pytest.mark.medium
 async def test_the_number_of_concurrent_snapshots_is_bounded(start_node, connect, session, routes, monkeypatch) -> None:
     monkeypatch.setattr(catch_up_routes, "SNAPSHOTS_MAX", 1)
     server = await start_node(MemoryStore("a"))

@@ -20,7 +20,6 @@ from tests.unit.shadow_nodes.node_harness import LIFE, SHARD, files_in, sends_en
 OTHER = "00000000000000ff/0"
 
 
-@pytest.mark.medium
 async def test_a_forbidden_queue_leaves_the_files(
     start_node: StartNode, connect: Connect, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -273,7 +273,6 @@ async def test_an_invalid_frame_closes_the_link_and_others_are_informed(start_no
     await watcher.take(Sightings, lambda message: gone in message.sightings)
 
 
-@pytest.mark.medium
 async def test_a_silent_manager_is_reported(start_node, connect, monkeypatch) -> None:
     server = await start_node(DecidedStore())
     watcher = await connect(server, name="watcher", process_id=1)

@@ -51,7 +51,6 @@ def bodies(shadowq: ShadowQ, queue: str, count: int = 1) -> list[str]:
     return [message["Body"] for message in shadowq.messages(queue)]
 
 
-@pytest.mark.medium
 def test_they_deliver_also_after_a_reset(tmp_path: Path) -> None:
     with started(tmp_path, FILE.replace("DisplayName", 'tags = { team = "ü & <b>" }\nDisplayName')) as (shadowq, sns):
         for _ in range(2):
@@ -64,7 +63,6 @@ def test_they_deliver_also_after_a_reset(tmp_path: Path) -> None:
             shadowq.reset()
 
 
-@pytest.mark.medium
 def test_a_restart_changes_only_what_the_file_has_changed_and_a_wrong_file_nothing(tmp_path: Path) -> None:
     data = tmp_path / "data"
     with started(tmp_path, FILE, data=data) as (shadowq, sns):
@@ -81,7 +79,6 @@ def test_a_restart_changes_only_what_the_file_has_changed_and_a_wrong_file_nothi
         assert bodies(shadowq, "orders", 2) == ["order", "refund"]
 
 
-@pytest.mark.medium
 def test_a_restart_changes_and_removes_a_queues_attribute(tmp_path: Path) -> None:
     for value in ("audit", "log", ""):
         policy = value and json.dumps({"deadLetterTargetArn": f"{QUEUES}{value}", "maxReceiveCount": 3})

@@ -59,7 +59,6 @@ def use_queues(sqs: Any) -> list[str]:
     return urls
 
 
-@pytest.mark.medium
 def test_deleted_queues_leave_nothing_behind(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shadowq_dev.cluster.MemoryCoordination", FaultyCoordination)
     monkeypatch.setattr("shadowq_dev.storage.MemoryCluster", FaultyEtcd)  # it can compact its history

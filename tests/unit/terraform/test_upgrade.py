@@ -106,7 +106,6 @@ def test_one_machine_after_the_other_region_by_region(cloud: Path) -> None:
     ]
 
 
-@pytest.mark.medium
 def test_it_stops_where_health_is_missing(cloud: Path) -> None:
     machines = {"node-1.a.q": "old", "node-1.b.q": "old"}
     done, steps = upgrade(cloud, machines, broken="i-node-1.a.q", broken_since="new")
@@ -146,7 +145,6 @@ def test_a_manager_leaves_its_balancer_first_and_the_next_waits_until_it_is_back
     assert steps[7:9] == [f"deregister-targets {group} manager-1.a.q" for group in ("sqs", "grpc")]
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize(
     ("wait", "since", "replaced"),
     [("target-in-service", "old", 0), ("target-deregistered", "old", 0), ("target-in-service", "new", 1)],

@@ -66,7 +66,6 @@ def test_what_proves_nothing_is_unknown(story: str) -> None:
     assert check(history(story))["valid"] == check([])["valid"] == "unknown"
 
 
-@pytest.mark.medium
 def test_the_checker_runs_without_any_package_on_the_example_of_its_page(tmp_path: Path) -> None:
     (example,) = re.findall(r"```json\n(.*?)```", (FOLDER / "README.md").read_text(), re.S)
     for text, status in [(example, 0), (example.replace('"info", "op"', '"fail", "op"'), 1), (example * 2, 2), ("", 3)]:

@@ -15,7 +15,6 @@ from tools.reference.markdown import ROOT, bullets, prose, table
 from tools.reference.settings import PROCESSES
 
 
-@pytest.mark.medium
 def test_no_page_is_stale_or_depends_on_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in {"COLUMNS": "40", "FORCE_COLOR": "1", "HOME": "/home/a", "XDG_CONFIG_HOME": "/b"}.items():
         monkeypatch.setenv(name, value)
@@ -47,7 +46,6 @@ def test_a_page_that_a_help_text_names_becomes_a_link() -> None:
     assert prose("See docs/limits.md#tasks.") == "See [limits.md#tasks](../limits.md#tasks)."
 
 
-@pytest.mark.medium
 def test_every_option_of_a_command_is_in_its_section_or_in_a_set_that_it_names() -> None:
     (text,) = commands.pages().values()
     sections = dict(part.split("\n", 1) for part in text.split("\n### ")[1:])

@@ -9,7 +9,7 @@ import pytest
 
 from .conftest import Clients, run
 
-pytestmark = [pytest.mark.clients, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 
 @pytest.mark.slow

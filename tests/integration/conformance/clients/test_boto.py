@@ -11,7 +11,7 @@ import pytest
 from .call_sequence import call_sequence, make_calls
 from .conftest import HERE, Clients, run
 
-pytestmark = [pytest.mark.clients, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 
 def test_boto3(endpoint: str, queues: tuple[str, str]) -> None:

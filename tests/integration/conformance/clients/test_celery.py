@@ -21,7 +21,7 @@ from tests import faults
 
 from .conftest import HERE, Clients
 
-pytestmark = [pytest.mark.clients, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 TASKS = 400
 BEFORE = 100

@@ -42,7 +42,6 @@ def message_of(connection: HTTPConnection) -> Any:
     return message
 
 
-@pytest.mark.cluster
 @pytest.mark.parametrize(
     ("ready", "body_bytes"), [(0, 1), (4, 1), (CALLS, 1), pytest.param(CALLS, MIB, marks=pytest.mark.long)]
 )

@@ -13,7 +13,6 @@ from .conftest import Clients, run
 EXAMPLES = Path(__file__).parents[4] / "docs" / "examples"
 
 
-@pytest.mark.clients
 @pytest.mark.slow
 def test_examples(clients: Clients) -> None:
     _, environment = clients.python("examples")

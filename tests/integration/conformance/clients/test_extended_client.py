@@ -11,7 +11,7 @@ from tests.integration.conformance.conftest import Bench
 
 from .conftest import HERE, Clients, run
 
-pytestmark = [pytest.mark.clients, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 
 @pytest.mark.slow

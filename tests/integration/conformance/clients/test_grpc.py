@@ -9,8 +9,6 @@ import pytest
 from tests.integration.conformance.clients.conftest import HERE, Clients, run
 from tests.integration.workers.guarded import ADMIN, guarded_cluster
 
-pytestmark = pytest.mark.clients
-
 
 def test_the_javascript_worker(clients: Clients, tmp_path_factory: pytest.TempPathFactory) -> None:
     folder = clients.javascript()

@@ -13,7 +13,7 @@ from tests.proxies import Relay, running_proxy
 
 from .conftest import Clients, run
 
-pytestmark = [pytest.mark.clients, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 
 def test_javascript(clients: Clients, endpoint: str, queues: tuple[str, str]) -> None:

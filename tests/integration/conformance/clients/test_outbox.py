@@ -11,7 +11,7 @@ from tests.postgres_server import PostgresServer
 
 from .conftest import Clients, run
 
-pytestmark = [pytest.mark.clients, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 
 def test_javascript_sends_with_one_insert(clients: Clients, postgres: PostgresServer) -> None:

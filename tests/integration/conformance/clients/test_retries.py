@@ -31,7 +31,6 @@ def check(bench: Bench, url: str, answers: list[Any], lost: list[str]) -> None:
     assert (counts["ApproximateNumberOfMessages"], counts["ApproximateNumberOfMessagesNotVisible"]) == ("0", "3")
 
 
-@pytest.mark.clients
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_boto3(benches: dict[str, Bench], protocol: str, tmp_path: Path) -> None:
     bench, session = benches[protocol], botocore.session.Session()
@@ -51,7 +50,6 @@ def test_boto3(benches: dict[str, Bench], protocol: str, tmp_path: Path) -> None
     check(bench, url, answers, lost)
 
 
-@pytest.mark.clients
 @pytest.mark.timeout(900)
 def test_javascript(clients: Clients, benches: dict[str, Bench]) -> None:
     bench, folder = benches["json"], clients.javascript()

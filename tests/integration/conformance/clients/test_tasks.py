@@ -24,7 +24,7 @@ from tests.unit.distribution_manager.frontends.sqs.query_model import write_quer
 
 from .conftest import Clients
 
-pytestmark = [pytest.mark.clients, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 
 class JavaScript:

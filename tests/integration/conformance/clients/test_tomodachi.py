@@ -12,7 +12,7 @@ from tests.integration.conformance.conftest import Bench
 
 from .conftest import HERE, Clients, run
 
-pytestmark = [pytest.mark.clients, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 
 def test_a_service_subscribes_and_publishes(clients: Clients, endpoint: str, tmp_path: Path) -> None:

@@ -29,7 +29,7 @@ from tests.waiting import wait_for
 
 from .conftest import Clients
 
-pytestmark = [pytest.mark.clients, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 WAIT_S = 60
 BRIEF_S = 6

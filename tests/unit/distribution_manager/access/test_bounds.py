@@ -67,7 +67,6 @@ def test_long_scopes_are_not_kept() -> None:
     assert kept_bytes(lambda number: keys.of(f"{number}/{'r' * 30_000}/sqs/aws4_request"), 50) < 30_000
 
 
-@pytest.mark.medium
 def test_policies_are_kept_by_their_size(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(policy, "KEPT_CHARACTERS_MAX", 20_000)
     control = AccessControl("r", ACCOUNT)

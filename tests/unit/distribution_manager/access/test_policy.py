@@ -215,7 +215,6 @@ def test_wildcards_are_as_in_a_shell(pattern: str, text: str) -> None:
     assert matcher(pattern)(text) == fnmatch.fnmatchcase(text, pattern.replace("[", "[[]"))
 
 
-@pytest.mark.medium
 def test_every_short_pattern_matches_as_in_fnmatch() -> None:
     texts = ["".join(letters) for length in range(6) for letters in itertools.product("ab", repeat=length)]
     for pattern in ("".join(signs) for length in range(6) for signs in itertools.product("ab*?", repeat=length)):

@@ -73,7 +73,6 @@ async def added(shell: Shell, name: str, role: str) -> str:
     return token.strip()
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize(
     ("arguments", "needed"),
     [
@@ -111,7 +110,6 @@ async def test_the_log_says_who_changed_what(shell: Shell, caplog: pytest.LogCap
     assert "operator ann: /admin/drain?name=n1&undo=0" in caplog.messages
 
 
-@pytest.mark.medium
 async def test_a_removed_operator_is_refused_at_once(shell: Shell) -> None:
     token = await added(shell, "ann", "look")
     status, listed, _ = await shell.run(token, "operators", "list")

@@ -86,7 +86,6 @@ async def site(tmp_path: Path) -> AsyncIterator[Site]:
     await manager.close()
 
 
-@pytest.mark.medium
 async def test_a_stranger_is_told_nothing(site: Site) -> None:
     served = [f"{route.method} {route.path}" for route in routes.TABLE.values() if route.console]
     closed = [*served, "GET /metrics", "GET /healthz", "GET /link", "GET /..%2fconsole", "POST /session"]

@@ -28,7 +28,7 @@ def etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EmbeddedEtcd]:
     asyncio.run(server.stop())
 
 
-@pytest.fixture(params=["memory", "faulty", pytest.param("etcd", marks=pytest.mark.cluster)])
+@pytest.fixture(params=["memory", "faulty", "etcd"])
 async def make(request: pytest.FixtureRequest, etcd: EmbeddedEtcd) -> AsyncIterator[Make]:
     """A function that connects another manager to the same cluster, which is empty at first."""
     made: list[Coordination] = []

@@ -203,9 +203,7 @@ async def test_a_closed_watch_and_a_closed_coordination_end(make: Make) -> None:
         await coordination.get("a")
 
 
-with_sessions = pytest.mark.parametrize(
-    "make", ["faulty", pytest.param("etcd", marks=pytest.mark.cluster)], indirect=True
-)
+with_sessions = pytest.mark.parametrize("make", ["faulty", "etcd"], indirect=True)
 """The store of ``shadowq dev`` has no leases, and is always healthy."""
 
 

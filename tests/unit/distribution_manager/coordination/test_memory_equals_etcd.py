@@ -48,7 +48,6 @@ def from_base(outcome: Outcome, base: int) -> Outcome:
     return Outcome(outcome.succeeded, outcome.revision - base, found)
 
 
-@pytest.mark.cluster
 @pytest.mark.timeout(30)
 @pytest.mark.parametrize("seed", range(3))
 async def test_the_same_transactions_have_the_same_outcomes(etcd: EmbeddedEtcd, seed: int) -> None:

@@ -133,7 +133,6 @@ def test_the_new_dead_letter_queue_may_have_accepted_later_copies_already() -> N
     assert site.held() == {"q": ["later"], "new": ["poison", "later", "poison"]}
 
 
-@pytest.mark.medium
 def test_a_dead_letter_arrives_once_though_its_owner_dies_and_the_deleted_queue_comes_back() -> None:
     site = Site(fifo=True)
     world = site.world

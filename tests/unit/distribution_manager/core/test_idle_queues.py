@@ -92,7 +92,6 @@ def test_a_new_queue_is_opened_although_its_first_owner_has_lost_etcd() -> None:
     world.wait(lambda: has_all_votes(world, shard))
 
 
-@pytest.mark.medium
 def test_unused_queues_are_opened_a_few_at_a_time_and_then_cost_no_alarm_or_message() -> None:
     world = CrowdedWorld()
     world.managers["m1"].pause()

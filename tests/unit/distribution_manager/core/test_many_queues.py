@@ -72,7 +72,6 @@ def primaries(world: World) -> Counter[str]:
     return Counter(owner.record.primary for owner in world.managers["m1"].owners.values())
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("held_bytes", [0, LEARNER_BYTES_MAX // 4, 100 * LEARNER_BYTES_MAX])
 def test_an_evacuation_copies_many_small_queues_at_once_and_few_deep_ones(held_bytes, monkeypatch):
     summary = Machine.summary
@@ -90,7 +89,6 @@ def test_an_evacuation_copies_many_small_queues_at_once_and_few_deep_ones(held_b
     assert core.planner.repair.finished >= min(QUEUES, 3 * most)
 
 
-@pytest.mark.medium
 def test_idle_queues_replace_a_dead_primary_a_few_at_a_time() -> None:
     world = crowded()
     world.crash("a")
@@ -101,7 +99,6 @@ def test_idle_queues_replace_a_dead_primary_a_few_at_a_time() -> None:
     assert primaries(world)["a"] == 0
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("nodes", ["a", "c", "bc", "abc"])
 def test_idle_owners_set_no_alarms_while_nodes_are_away(nodes: str) -> None:
     world = crowded()
@@ -113,7 +110,6 @@ def test_idle_owners_set_no_alarms_while_nodes_are_away(nodes: str) -> None:
     assert world.managers["m1"].alarms == before
 
 
-@pytest.mark.medium
 def test_a_node_that_returns_is_fenced_for_a_few_queues_at_a_time() -> None:
     world = crowded()
     world.crash("c")
@@ -145,7 +141,6 @@ def test_what_all_owners_keep_for_a_dead_node_has_one_bound(monkeypatch: pytest.
     assert manager.core.env.all_owners.kept_windows_bytes == 0
 
 
-@pytest.mark.medium
 def test_a_link_that_breaks_for_a_moment_moves_no_primary() -> None:
     world = crowded()
     world.unlink("m1", "a")
@@ -155,7 +150,6 @@ def test_a_link_that_breaks_for_a_moment_moves_no_primary() -> None:
     assert primaries(world) == {"a": QUEUES}
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("sent_before", [False, True])
 def test_a_queue_in_use_does_not_wait_for_its_turn(sent_before: bool) -> None:
     world = crowded()
@@ -167,7 +161,6 @@ def test_a_queue_in_use_does_not_wait_for_its_turn(sent_before: bool) -> None:
     assert [verdict for verdict, _, _ in answers] == [Verdict.DONE]
 
 
-@pytest.mark.medium
 def test_an_owner_that_was_not_told_yet_counts_no_answer_of_a_new_store() -> None:
     world = crowded()
     manager = world.managers["m1"]
@@ -212,7 +205,6 @@ def test_orphans_are_adopted_no_faster_than_their_takeovers_end(monkeypatch: pyt
     assert len(world.managers["m2"].core.ownership.leaders()) == QUEUES
 
 
-@pytest.mark.medium
 def test_takeovers_without_a_quorum_do_not_pile_up() -> None:
     world = crowded()
     for name in ("m1", "b", "c"):
@@ -222,7 +214,6 @@ def test_takeovers_without_a_quorum_do_not_pile_up() -> None:
     assert len(world.managers["m1"].owners) == ADOPTIONS_MAX
 
 
-@pytest.mark.medium
 def test_a_manager_that_restarts_gets_its_idle_queues_back() -> None:
     world = crowded(managers=2)
     world.crash("m1")
@@ -232,7 +223,6 @@ def test_a_manager_that_restarts_gets_its_idle_queues_back() -> None:
     assert len(world.managers["m1"].owners) == QUEUES
 
 
-@pytest.mark.medium
 def test_a_manager_that_stops_hands_over_what_was_used_last(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("distribution_manager.core.moves.handoff.HANDOFFS_AT_STOP_MAX", 1)
     world = crowded(managers=2)
@@ -240,7 +230,6 @@ def test_a_manager_that_stops_hands_over_what_was_used_last(monkeypatch: pytest.
     assert [message.shard for _, _, message in world.sent if isinstance(message, Handoff)] == [SHARD]
 
 
-@pytest.mark.medium
 def test_a_queue_that_etcd_lacks_is_found_on_any_page(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shadow_nodes.core.node.SHARDS_LISTED_PER_TICK", 10)
     world = crowded()
@@ -386,7 +375,6 @@ def test_a_failure_ends_idleness(process: str) -> None:
     assert world.managers["m2"].core.env.idleness.is_idle == (process == "m1"), "a missing node may need a repair"
 
 
-@pytest.mark.medium
 def test_an_idle_manager_logs_a_step_of_the_clocks_at_its_full_pace() -> None:
     world = idle_world()
     for process in (*world.nodes.values(), *world.managers.values()):

@@ -311,7 +311,6 @@ def copies_in_memory_bytes(site: Site) -> int:
     return sum(one.core.router._admission.waiting_bytes.total for one in site.world.managers.values())
 
 
-@pytest.mark.medium
 def test_stuck_subscribers_leave_room_for_the_others_and_get_everything_later(crowded: Site) -> None:
     bodies, held_bytes = ["first"], []
     for number in range(15):
@@ -339,7 +338,6 @@ def test_subscribers_that_fail_right_after_they_have_answered_delay_the_others_o
     assert copies_in_memory_bytes(crowded) <= 2 * BUDGET_BYTES
 
 
-@pytest.mark.medium
 def test_a_probe_ends_when_its_queue_is_replaced(crowded: Site) -> None:
     crowded.publish(LARGE)
     crowded.world.run(200)

@@ -56,7 +56,6 @@ async def test_messages_that_are_sent_together_share_a_frame(
     assert node.frames[1:] == [[Ping(number) for number in range(100)]]
 
 
-@pytest.mark.medium
 async def test_many_large_messages_are_split_into_frames(
     make_links: Callable[..., NodeLinks], node: FakeNode, journal: Journal, monkeypatch: pytest.MonkeyPatch
 ) -> None:

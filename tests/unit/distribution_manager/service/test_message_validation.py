@@ -64,7 +64,6 @@ def test_fifo_ids(text: str) -> None:
     assert accepts(check_id, text, "MessageGroupId") == bool(re.fullmatch("[!-~]{1,128}", text))
 
 
-@pytest.mark.medium
 @given(st.lists(st.tuples(anything, anything, st.one_of(anything, st.binary()))))
 def test_attributes_are_packed(attributes: list[Attribute]) -> None:
     assert unpack_attributes(pack_attributes(attributes)) == attributes

@@ -107,7 +107,6 @@ async def test_a_repeated_subscribe_puts_in_force_what_an_interrupted_one_has_wr
     assert site.held("a") == ["seen"]
 
 
-@pytest.mark.medium
 async def test_changes_that_wait_together_are_written_together_and_fail_alone(site: Site) -> None:
     made = await site.subscribe_at_once([(f"q{number}", {}) for number in range(SUBSCRIPTIONS_MAX - 1)])
     calls = [("last", {}), ("surplus", {}), ("q0", {}), ("q0", {"raw": True})]
@@ -118,7 +117,6 @@ async def test_changes_that_wait_together_are_written_together_and_fail_alone(si
     assert topic.version <= 5 + SUBSCRIPTIONS_MAX // topic_service.EDITS_PER_WRITE_MAX
 
 
-@pytest.mark.medium
 async def test_a_batch_reaches_a_thousand_subscriptions_with_ordinary_filters(site: Site) -> None:
     """Together they are beyond the steps of a call, and beyond the size of a record that is not compressed."""
     rules = {key: [{"prefix": "com.example.orders."}, {"suffix": "e"}] for key in "abcde"}

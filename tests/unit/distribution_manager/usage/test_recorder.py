@@ -99,7 +99,6 @@ async def test_each_request_counts_once_despite_races_and_lost_answers(seed: int
     assert {hour: etcd.operations(hour) for hour in expected} == expected
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize(("queues", "keys"), [(100_000, 500), (12_000, 12_000)])
 async def test_too_many_names_cost_names_and_no_counts(queues: int, keys: int) -> None:
     etcd, chance = Etcd(), random.Random(0)

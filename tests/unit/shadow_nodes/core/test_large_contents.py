@@ -259,7 +259,6 @@ def test_the_outbox_can_be_read_at_each_step_of_a_checkpoint_that_deletes_its_fo
     assert read == [BODIES, BODIES]
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("restores", [True, False], ids=["restore", "another dead-letter queue"])
 def test_a_stored_outbox_gets_other_targets_with_little_memory(node: Node, restores: bool) -> None:
     node.do(*redriven(node, 2), Upgrade(3))

@@ -155,7 +155,6 @@ def test_two_replicas_repair_each_other_while_the_third_is_down() -> None:
     assert sorted(world.drain()) == world.bodies
 
 
-@pytest.mark.medium
 def test_a_damaged_entry_is_not_a_missing_one() -> None:
     world = Backlog()
     world.crash("c")
@@ -405,7 +404,6 @@ def test_a_write_that_deletes_damaged_rows_goes_on_and_leaves_a_mark() -> None:
         read_store(world.files("a"))
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize(
     "damage",
     [

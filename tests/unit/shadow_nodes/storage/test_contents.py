@@ -146,7 +146,6 @@ def test_a_content_is_written_once_and_its_segment_stays_as_long_as_it(tmp_path:
     queue.store.close()
 
 
-@pytest.mark.medium
 def test_contents_that_stay_behind_move_to_the_database(tmp_path: Path) -> None:
     """One message of each entry stays. It may not keep what was written beside it."""
     queue = Queue(LogStore(tmp_path))
@@ -376,7 +375,6 @@ def test_a_snapshot_is_complete_although_its_messages_are_deleted_meanwhile(tmp_
     queue.store.close()
 
 
-@pytest.mark.medium
 def test_contents_can_be_read_while_another_thread_moves_them(tmp_path: Path, eager_threads: None) -> None:
     """The event loop reads single ones, and never waits for a fold."""
     queue = Queue(LogStore(tmp_path))

@@ -270,7 +270,6 @@ def test_a_copy_leaves_the_reserve_and_gives_its_space_back(disk: Path, small_se
     store.close()
 
 
-@pytest.mark.medium
 def test_a_store_opens_on_a_full_disk_although_its_database_has_to_grow(
     disk: Path, tmp_path: Path, small_segments: None
 ) -> None:
@@ -330,7 +329,6 @@ def test_the_reserve_is_used_for_a_write_and_allocated_again(disk: Path) -> None
         assert again.reserve.held
 
 
-@pytest.mark.medium
 def test_committed_data_stays_in_the_log_while_the_database_cannot_grow(disk: Path) -> None:
     """The write-ahead log reuses its space, but folding it into the database needs more."""
     store = OldStore(disk / "data")
@@ -416,7 +414,6 @@ def test_a_disk_has_room_again_only_with_a_clear_margin() -> None:
     assert disk_has_room(7 * MIB, 32 * MIB, True), "on a small disk, a fraction is enough"
 
 
-@pytest.mark.medium
 def test_late_rows_that_find_no_room_change_nothing_and_can_be_retried(tmp_path: Path, small_segments: None) -> None:
     """They are more than SQLite's cache, so a part of them is on the disk when it is full."""
     with mounted(tmp_path / "disk", size_bytes=3 * DISK_BYTES) as disk:

@@ -146,7 +146,6 @@ def test_a_log_that_lacks_something_is_refused(specimen: Path, tmp_path: Path) -
     assert opened(tmp_path / "older") == REFUSED, "an acknowledged commit is lost"
 
 
-@pytest.mark.medium
 def test_a_commit_that_a_power_loss_interrupted_is_dropped(specimen: Path, tmp_path: Path) -> None:
     """Any of its blocks may be missing. It was never acknowledged, so the mark does not have it."""
     shutil.copytree(specimen / "before_last", tmp_path / "before")
@@ -265,7 +264,6 @@ def test_mostly_dead_segments_are_emptied(tmp_path: Path) -> None:
     store.close()
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("size_bytes", [0, 100, 1_000])
 def test_half_dead_segments_are_not_emptied_in_turns_for_ever(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size_bytes: int

@@ -41,7 +41,6 @@ def copy_of(path_dir: Path, target: Path) -> Path:
     return shutil.copytree(path_dir, target, ignore=shutil.ignore_patterns("reserve"))
 
 
-@pytest.mark.medium
 def test_a_broken_page_costs_one_index_also_after_a_crash(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     data, rename, crashes = tmp_path / "data", Path.rename, []
     with closing(LogStore(data)) as store:

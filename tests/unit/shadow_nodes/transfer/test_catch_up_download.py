@@ -142,7 +142,6 @@ async def test_only_an_operators_limit_slows_a_replica_that_continues_its_log(st
     assert bool(taken) == bool(limit)
 
 
-@pytest.mark.medium
 async def test_catching_up_by_a_snapshot_and_then_the_log(start_node, connect, stores, caplog, monkeypatch) -> None:
     monkeypatch.setattr("shadow_nodes.transfer.catch_up_download.PROGRESS_SECONDS", 0)
     caplog.set_level("INFO")

@@ -54,7 +54,6 @@ async def test_targets_of_a_service_come_by_priority(resolver: Resolver, dns: Dn
     ]
 
 
-@pytest.mark.medium
 async def test_targets_of_one_priority_come_by_weight(resolver: Resolver, dns: DnsServer) -> None:
     service = "_shadowq._tcp.test"
     dns.srv(service, 1, 1, "a.test", weight=1)

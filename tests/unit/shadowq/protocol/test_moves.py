@@ -18,7 +18,6 @@ def test_each_property_has_a_rule_for_each_move():
     assert {one: list(row) for one, row in moves.TABLE.items()} == {one: list(Move) for one in Property}
 
 
-@pytest.mark.medium
 def test_each_move_has_a_mover_that_asks_the_table():
     packages = "distribution_manager", "shadow_nodes", "shadowq", "shadowq_tools"
     texts = (path.read_text("utf-8") for one in packages for path in (ROOT / one).rglob("*.py"))

@@ -41,7 +41,6 @@ def gc_pauses() -> Iterator[None]:
     gc.collect()
 
 
-@pytest.mark.medium
 def test_what_survives_a_full_collection_is_frozen(gc_pauses: None) -> None:
     kept = [Ring() for _ in range(1_000)]
     assert any(one is kept[-1] for one in gc.get_objects())

@@ -24,7 +24,6 @@ SHARDS = "abc"
 EFFECTS = st.lists(st.tuples(st.integers(1, 4), st.tuples(st.sampled_from(SHARDS), st.integers(1, 5))), max_size=4)
 
 
-@pytest.mark.medium
 @given(st.fixed_dictionaries(dict.fromkeys(SHARDS, EFFECTS)))
 def test_it_is_the_greatest_consistent_cut(effects: dict[str, list[Effect]]) -> None:
     consistent = [

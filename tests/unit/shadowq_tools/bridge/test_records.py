@@ -23,7 +23,6 @@ def queue(name: str, **attributes: str) -> QueueMetadata:
     return QueueMetadata(queue_id="0" * 16, name=name, attributes=attributes, tags={}, created_ms=0, modified_ms=0)
 
 
-@pytest.mark.medium
 @settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.builds(Record, data, data, st.lists(st.tuples(names, data))), st.sampled_from(["q", "q.fifo"]))
 @example(Record(b"k" * 129, "\uffff".encode(), [(name, b"1") for name in "\uffffabcdefghijk"]), "q")

@@ -85,7 +85,6 @@ def test_the_lag_of_an_unreachable_source_is_unknown(monkeypatch: pytest.MonkeyP
             stop.set()
 
 
-@pytest.mark.medium
 def test_the_queues_of_a_migration_share_a_bound_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     """Targets are silent until the first progress report."""
     monkeypatch.setattr("signal.signal", lambda *_: None)

@@ -30,7 +30,6 @@ def settings(*arguments: str) -> dict[str, str]:
     return {name: value for name, (value, _) in chosen.settings.items()}
 
 
-@pytest.mark.medium
 def test_the_chosen_context_is_what_commands_mean(secret: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert settings() == {"data": ".shadowq"}
     assert cli.main(["context", "add", "live", "--manager", NOBODY, "--secret-file", str(secret)]) == 0
@@ -47,7 +46,6 @@ def test_the_chosen_context_is_what_commands_mean(secret: Path, capsys: pytest.C
     assert settings() == {"data": ".shadowq"}
 
 
-@pytest.mark.medium
 def test_the_environment_wins_over_the_chosen_context(monkeypatch: pytest.MonkeyPatch, secret: Path) -> None:
     cli.main(["context", "add", "live", "--manager", "live:1"])
     cli.main(["context", "add", "trial", "--manager", "trial:1"])

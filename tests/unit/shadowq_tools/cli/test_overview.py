@@ -36,7 +36,6 @@ main()
 """
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize(
     ("line", "unused"),
     [

@@ -155,7 +155,6 @@ def test_removing_a_region() -> None:
         remove_region(state, "b")
 
 
-@pytest.mark.medium
 def test_the_commands_of_the_page_on_joining_parse() -> None:
     page = (Path(__file__).parents[4] / "docs" / "joining.md").read_text().replace("\\\n", "")
     commands = [shlex.split(line, comments=True)[1:] for line in page.splitlines() if line.startswith("shadowq ")]
@@ -219,7 +218,6 @@ sys.exit(main(["status"]))
 """
 
 
-@pytest.mark.medium
 def test_ctrl_c_during_imports_gives_one_line() -> None:
     command = [sys.executable, "-c", INTERRUPTED_WHILE_IMPORTING]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)

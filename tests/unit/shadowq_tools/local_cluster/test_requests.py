@@ -4,12 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
 from shadowq_tools.local_cluster.requests import REQUESTS_FOLDER, ControlRequest, pending_requests
 
 
-@pytest.mark.medium
 def test_requests_are_read_as_written(tmp_path: Path) -> None:
     (tmp_path / REQUESTS_FOLDER).mkdir()
     requests = [

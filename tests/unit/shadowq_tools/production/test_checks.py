@@ -123,7 +123,6 @@ def test_the_key_of_the_backups_changes_only_with_their_place(verdict, key: str,
     assert expected in verdict()
 
 
-@pytest.mark.medium
 @pytest.mark.skipif(sys.platform != "linux", reason="hosts run Linux")
 @pytest.mark.parametrize(("is_rewritten", "expected"), [("true", ""), ("false", "data may still need a key")])
 def test_the_installer_asks_the_cluster_before_a_key_goes(is_rewritten: str, expected: str) -> None:

@@ -67,7 +67,6 @@ def wheel(version: str) -> str:
     return name
 
 
-@pytest.mark.medium
 def test_later_runs_change_only_what_they_are_asked_to() -> None:
     init(*HOSTS, "--package", wheel("1"), "--extras=s3", "--alerts=http://pager.test", "--days=30")
     assert init() == set()
@@ -180,7 +179,6 @@ def test_a_lost_secret_is_not_replaced(name: str, capsys: pytest.CaptureFixture[
     assert f"{name} is missing" in refusal(capsys, "--renew")
 
 
-@pytest.mark.medium
 def test_wrong_settings_are_refused(capsys: pytest.CaptureFixture[str]) -> None:
     init(*HOSTS)
     for line, message in (
@@ -297,7 +295,6 @@ def is_valid_in(years: int, ca: Path, certificate: Path) -> bool:
     return subprocess.call(command) == 0
 
 
-@pytest.mark.medium
 def test_only_the_consoles_certificate_ends_within_five_years() -> None:
     init(*HOSTS, "--backups=/mnt/backups", "--alerts=http://pager.test")
     Handover(LIVE / "ann", str(LIVE / "ca.crt")).write("ann", "token", "q1.test:9424")
@@ -437,7 +434,6 @@ def test_a_colleagues_certificate_serves_no_port_and_replaces_no_file() -> None:
         assert (subprocess.call(verify.split(), cwd="ann") == 0) == is_valid
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize(
     ("ssh", "message"),
     [

@@ -287,7 +287,6 @@ async def test_requests_that_do_not_fit_are_refused(site: Site) -> None:
     assert await first == await site.call("SendMessage", body) == (200, b"a")
 
 
-@pytest.mark.medium
 async def test_answers_that_do_not_fit_take_turns(site: Site) -> None:
     site.a.body = b"x" * (BUDGET_BYTES + MIB)
     site.a.calls = "hold"

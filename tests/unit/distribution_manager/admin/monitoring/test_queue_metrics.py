@@ -203,7 +203,6 @@ async def test_busy_queues_do_not_hide_one_that_fails(monkeypatch: pytest.Monkey
     assert ("shadowq_queue_requests_total", "failing", "ServiceUnavailable") in await page(metrics)
 
 
-@pytest.mark.medium
 async def test_idle_queues_are_looked_at_again_when_they_or_links_change(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queue_metrics, "QUEUES_SHOWN_MAX", 3)
     world = crowded()

@@ -170,7 +170,6 @@ def test_the_loss_of_a_region_is_counted_when_its_node_returns(
     assert [loss.queue for loss in world.nodes["a"].core.losses.unreported] == ["q"]
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("act", ["stop", "promote"])
 def test_a_planned_change_of_the_owner_loses_nothing(world: ShardedWorld, act: str) -> None:
     """The next owner is quicker at the other nodes than the entries are, and cannot reach the first node."""

@@ -209,7 +209,6 @@ def test_a_count_that_waits_for_slow_shadows_does_not_demote_the_primary():
     assert (counts[0][2].held, world.record.primary) == (1, "a")
 
 
-@pytest.mark.medium
 def test_the_largest_results_come_from_the_nearby_replica_too():
     world = distant()
     for _ in range(30):
@@ -287,7 +286,6 @@ def test_a_delete_with_a_wrong_handle_gets_the_same_answer_in_every_region(name)
     assert world.ask(delete, manager="m2", within_ms=ONE_TRIP_MS)[:2] == world.ask(delete)[:2]
 
 
-@pytest.mark.medium
 def test_counts_do_not_pile_up_behind_an_entry_that_the_shadows_cannot_write():
     world = distant()
     world.nodes["b"].disk = world.nodes["c"].disk = "full"

@@ -277,7 +277,6 @@ def test_a_record_formatted_differently_is_accepted() -> None:
     assert world.members == "abcd"
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("is_asynchronous", [False, True])
 def test_one_survivor_corrects_the_set_though_the_last_owner_runs_and_has_let_go(is_asynchronous, monkeypatch):
     monkeypatch.setattr("distribution_manager.core.failover.evidence.is_asynchronous", lambda _: is_asynchronous)

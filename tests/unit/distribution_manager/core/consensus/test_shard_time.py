@@ -57,7 +57,6 @@ def assert_hidden_for_its_time(world: World, received_ms: int) -> None:
     assert len(receive(world, "m2")) == 1
 
 
-@pytest.mark.medium
 def test_time_that_the_owner_s_clock_has_lost_is_not_made_up_at_the_next_takeover() -> None:
     """P2: it would end visibility timeouts too early."""
     world = World(managers=2)
@@ -272,7 +271,6 @@ def test_clocks_that_are_wrong_after_a_power_failure_do_not_expire_messages() ->
     assert world.nodes["a"].core.replicas[SHARD].machine.now_ms <= EPOCH_MS + world.ms + UNCONFIRMED_MS_MAX
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("behind_ms", [20_000, 40 * DAY_MS])
 def test_a_node_that_restarts_with_a_clock_that_is_behind_can_be_needed(behind_ms: int) -> None:
     """P6: a is lost, the queue was idle, and c does not know how much time has passed."""

@@ -133,7 +133,6 @@ def test_the_verdict(
     assert one.refused() == (refused or set())
 
 
-@pytest.mark.medium
 def test_the_loss_of_a_minority_that_leaves_any_quorum_cuts_off_nobody_else() -> None:
     sets = ["".join(nodes) for size in (1, 2, 3) for nodes in itertools.combinations("abcde", size)]
     for few, many in itertools.permutations([*sets, "abcde"], 2):
@@ -234,7 +233,6 @@ def separate(world: World, these: set[str], those: set[str]) -> None:
     world.loses = lambda source, target, _: bool({source, target} & these and {source, target} & those)
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("owner", ["m1", "m2"])
 def test_an_isolated_manager_ends_what_waits_and_refuses_what_comes(owner: str) -> None:
     world = World(managers=3)

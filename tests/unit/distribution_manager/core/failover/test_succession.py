@@ -179,14 +179,12 @@ def deposed_by_a_lost_claim(world, *, stays_cut):
     return world
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("stays_cut", [False, True])
 def test_clients_of_an_owner_that_a_lost_claim_has_deposed_are_served(rivals, stays_cut):
     world = deposed_by_a_lost_claim(rivals, stays_cut=stays_cut)
     assert world.ask(send("x"), manager="m2", within_ms=20_000)[0] is Verdict.DONE
 
 
-@pytest.mark.medium
 def test_a_shard_whose_owner_a_lost_claim_has_deposed_gets_an_owner_without_a_request(rivals):
     assert len(owners(deposed_by_a_lost_claim(rivals, stays_cut=False))) == 1
 
@@ -214,7 +212,6 @@ def replaced_without_etcd():
     return world
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("failure", ["pause", "crash"])
 def test_a_former_owner_that_etcd_still_names_replaces_its_failed_successor(failure):
     world = replaced_without_etcd()
@@ -226,7 +223,6 @@ def test_a_former_owner_that_etcd_still_names_replaces_its_failed_successor(fail
     assert world.record.token == world.managers["m1"].owners[SHARD].record.token
 
 
-@pytest.mark.medium
 def test_a_successor_is_found_by_managers_that_have_forgotten_it():
     world = replaced_without_etcd()
     for name in ("m1", "m3"):
@@ -234,7 +230,6 @@ def test_a_successor_is_found_by_managers_that_have_forgotten_it():
     assert world.ask(send("x"), manager="m3") == DONE
 
 
-@pytest.mark.medium
 def test_the_promise_to_a_claim_that_has_lost_needs_no_etcd_either(rivals):
     """m2 and m3 both claim. m3's greater epoch stays on one replica, and deposes m2 when their link is back."""
     world = rivals
@@ -313,7 +308,6 @@ def test_a_former_member_that_copies_the_log_anew_grants_no_claim_on_its_former_
     assert "b" in {source for source, _ in sent(world, Unsettled)}
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_former_member_that_is_back_in_the_set_grants_claims(restarts):
     world = b_learns_again(lambda *_: False)
@@ -337,7 +331,6 @@ def test_the_set_is_settled_again_if_the_announced_change_does_not_come():
     assert world.ask(send("x"), manager="m2", within_ms=QUICKLY_MS) == DONE
 
 
-@pytest.mark.medium
 def test_a_change_that_is_cancelled_and_begun_again_in_a_stall_still_unsettles_the_set():
     world = busy(spares="d")
     world.loses = lambda source, target, message: source in "bc" and isinstance(message, Appended | Fenced)
@@ -361,7 +354,6 @@ def test_a_change_that_is_cancelled_and_begun_again_in_a_stall_still_unsettles_t
     assert claimable == [False]
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("lost", ["both ways", "to the nodes", "from the nodes"])
 def test_a_lock_holder_without_a_quorum_leaves_a_working_successor_alone(lost):
     """m3 takes the lock, and reaches only c. The others have no etcd from then on."""

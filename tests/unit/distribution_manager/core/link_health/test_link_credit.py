@@ -114,7 +114,6 @@ def test_a_slow_disk_gets_a_bounded_backlog(monkeypatch: pytest.MonkeyPatch) -> 
     assert world.log_end(world.loud) == world.replication(world.loud).last.seq
 
 
-@pytest.mark.medium
 def test_held_followers_share_one_budget_and_copy_beyond_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replication_and_commit, "KEPT_WINDOWS_BYTES_MAX", 3 * MIB)
     world = NarrowWorld("c")

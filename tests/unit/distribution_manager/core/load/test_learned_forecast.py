@@ -63,7 +63,6 @@ def test_a_load_that_does_not_vary_needs_no_network() -> None:
     assert after_observing(Learned(lambda *_: pytest.fail("it was run"), 0), [7.0, None, 7.0]).ahead(1) == 7
 
 
-@pytest.mark.medium
 def test_only_a_busy_queue_has_a_forecast(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queue_forecasts, "IDLE_MS", 4_000)
     world = PromotionWorld(CONFIG)
@@ -76,7 +75,6 @@ def test_only_a_busy_queue_has_a_forecast(monkeypatch: pytest.MonkeyPatch) -> No
     assert not forecasts.by_shard
 
 
-@pytest.mark.medium
 def test_the_owner_measures_the_backlog() -> None:
     """50 messages a second, and each is in flight for two windows."""
     world, batches = World(promotion=CONFIG), []

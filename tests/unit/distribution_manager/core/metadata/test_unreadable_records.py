@@ -38,7 +38,6 @@ def bodies(world: World, manager: str) -> int:
     return len(batch.messages)
 
 
-@pytest.mark.medium
 def test_a_living_owner_keeps_serving_although_its_record_is_unreadable() -> None:
     world = World(managers=2)
     world.ask(SEND)

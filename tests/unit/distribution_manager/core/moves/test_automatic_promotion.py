@@ -43,7 +43,6 @@ def test_a_load_below_the_threshold_causes_no_promotion() -> None:
     assert world.promotions == []
 
 
-@pytest.mark.medium
 def test_a_load_over_the_threshold_moves_primary_and_owner_to_the_clients() -> None:
     world = PromotionWorld()
     world.drive("a", 2_000, steady(20))
@@ -57,7 +56,6 @@ def test_a_load_over_the_threshold_moves_primary_and_owner_to_the_clients() -> N
     assert "threshold 50" in world.moves[0].why
 
 
-@pytest.mark.medium
 def test_a_load_over_the_threshold_moves_a_queue_even_if_a_shadow_answers_its_clients_as_quickly() -> None:
     world = PromotionWorld(one_way_ms=8)
     world.drive("b", 20_000, steady(100))
@@ -84,7 +82,6 @@ def test_load_makes_no_move_that_the_clients_or_the_same_load_would_undo() -> No
     assert {(60, "b", "a"), (80, "a", "b")} <= moves
 
 
-@pytest.mark.medium
 def test_a_short_spike_causes_no_promotion() -> None:
     world = PromotionWorld(msgspec.structs.replace(QUICK, timing=msgspec.structs.replace(QUICK.timing, after_ms=8_000)))
     world.drive("b", 20_000, lambda ms: 150 if 5_000 <= ms < 7_000 else 20)
@@ -134,7 +131,6 @@ def test_a_load_that_follows_the_primary_causes_one_promotion_per_cooldown() -> 
     assert world.failed() == 0
 
 
-@pytest.mark.medium
 def test_there_is_no_promotion_if_no_other_replica_would_be_better() -> None:
     world = PromotionWorld()
     world.drive("a", 20_000, steady(100))
@@ -168,7 +164,6 @@ def test_a_disk_that_fills_up_causes_a_promotion_before_it_is_full() -> None:
     assert free > 0.1
 
 
-@pytest.mark.medium
 def test_a_lagging_replica_is_not_promoted() -> None:
     """The replica's node is up, but gets no entries. So a move to it does not even begin."""
     world = PromotionWorld()
@@ -179,7 +174,6 @@ def test_a_lagging_replica_is_not_promoted() -> None:
     assert world.moves == []
 
 
-@pytest.mark.medium
 def test_a_shard_leaves_a_cut_link_but_not_for_the_region_behind_it() -> None:
     world = PromotionWorld()
     world.drive("a", 1_000, steady(10))
@@ -197,7 +191,6 @@ def test_a_shard_stays_behind_a_cut_link_if_its_clients_are_on_this_side() -> No
     assert world.promotions == []
 
 
-@pytest.mark.medium
 def test_a_queue_does_not_leave_its_preferred_region_for_its_clients() -> None:
     world = PromotionWorld(PreferredPrimaryRegion="a")
     world.drive("b", 15_000, steady(100))
@@ -213,7 +206,6 @@ def test_a_queues_own_threshold_overrides_the_default() -> None:
 # --- ack latency -----------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.medium
 def test_slow_acknowledgements_cause_a_promotion() -> None:
     """The first owner is far from the other regions, which are near each other. It is not far enough for a failover."""
     world = PromotionWorld(msgspec.structs.replace(QUICK, defaults=Thresholds(ack_latency_ms=60)))
@@ -229,7 +221,6 @@ def test_slow_acknowledgements_cause_a_promotion() -> None:
 # --- move slots -----------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.medium
 def test_promotions_need_a_free_move_slot_and_a_dead_manager_frees_its_slots() -> None:
     world = PromotionWorld()
     world.drive("a", 1_000, steady(10))
@@ -294,7 +285,6 @@ def test_the_primary_follows_its_clients_after_a_long_time() -> None:
 # --- failback --------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.medium
 def test_a_queue_returns_to_its_preferred_region_after_this_was_healthy_for_a_while() -> None:
     world = PromotionWorld(
         msgspec.structs.replace(NO_THRESHOLDS, cooldown_ms=2_000), PreferredPrimaryRegion="a", Failback="true"

@@ -128,7 +128,6 @@ def test_a_drain_leaves_replicas_where_they_are() -> None:
     assert (found.safe, found.evacuated, found.holding) == (True, False, ("q",))
 
 
-@pytest.mark.medium
 def test_without_a_fit_node_replicas_stay_until_there_is_one_or_fewer_are_asked_for() -> None:
     world, key = Evacuation(spares="d"), region_drain_key("a")
     world.crash("d")
@@ -172,7 +171,6 @@ def test_replicas_and_their_logs_leave_the_regions_that_are_no_longer_allowed(fa
     assert world.complete_min == min(1 + factor, len(allowed))
 
 
-@pytest.mark.medium
 def test_a_queue_without_shadows_moves_too() -> None:
     world, key = Evacuation(factor=0), node_drain_key("a")
     assert world.members == "a"
@@ -229,7 +227,6 @@ def test_if_a_learner_s_node_is_evacuated_another_node_is_chosen() -> None:
     assert world.progress(node_drain_key("d")).evacuated
 
 
-@pytest.mark.medium
 def test_two_regions_are_evacuated_at_once() -> None:
     world = Evacuation(spares="de")
     for name in "ab":

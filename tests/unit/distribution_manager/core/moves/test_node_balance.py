@@ -236,7 +236,6 @@ def test_the_next_owner_brings_the_balance_if_a_manager_dies_during_a_move() -> 
     world.check_messages()
 
 
-@pytest.mark.medium
 def test_a_shard_that_has_moved_needs_no_more_plans(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its record names the former node for ever, and a busy owner is woken every millisecond."""
     world = CrowdedWorld()
@@ -249,7 +248,6 @@ def test_a_shard_that_has_moved_needs_no_more_plans(monkeypatch: pytest.MonkeyPa
     world.check_messages()
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("case", ["alone", "among many", "its record is written late"])
 def test_a_restored_etcd_names_only_nodes_that_the_shard_has_left(case: str) -> None:
     """The autoscaler writes the record of a shard that is younger than the backup, with its first replica set."""
@@ -310,7 +308,6 @@ def test_new_queues_are_spread_before_they_are_used_and_avoid_a_busy_node() -> N
 # --- cost ----------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.medium
 def test_queues_that_have_moved_are_idle_again() -> None:
     world = with_queues(4)
     world.add_node("a2", "a")
@@ -334,7 +331,6 @@ def test_a_gap_that_no_shard_can_narrow_costs_the_same_with_many_queues() -> Non
     assert 0 < cost(500) < 1.5 * cost(100)
 
 
-@pytest.mark.medium
 @given(st.lists(st.tuples(st.sampled_from("xyz"), st.sampled_from([0, 60, 600, 3_000, 20_000])), max_size=30))
 def test_moves_come_to_an_end_whichever_is_chosen(replicas: list[tuple[str, int]]) -> None:
     shares = NodeShares(Counter(), Counter(node for node, _ in replicas))

@@ -17,7 +17,6 @@ def short_rounds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(owner_balancer, "SWEEP_MS", 2_000)
 
 
-@pytest.mark.medium
 def test_a_manager_that_is_back_gets_its_shard_again() -> None:
     world = ShardedWorld(4, managers=4)
 

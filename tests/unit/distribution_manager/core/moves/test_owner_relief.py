@@ -94,7 +94,6 @@ def test_bytes_count_for_a_link_and_calls_for_a_cpu(bottleneck: Bottleneck, larg
     assert world.owner == owner
 
 
-@pytest.mark.medium
 def test_bursts_move_nothing() -> None:
     world = PromotionWorld(SOON)
     for second in range(30):
@@ -137,7 +136,6 @@ def test_queues_that_all_regions_use_spread_and_saturate_no_target() -> None:
     assert world.failed() == 0
 
 
-@pytest.mark.medium
 def test_operators_can_switch_it_off() -> None:
     never = replace(SOON, defaults=Thresholds())
     for world in (saturated(never), saturated(PromotionCpuPercent="0")):
@@ -155,7 +153,6 @@ def test_the_cooldown_holds_except_after_a_failover(cause: str, owner: str) -> N
     assert world.owner == owner
 
 
-@pytest.mark.medium
 def test_failback_waits_until_the_former_owner_is_no_longer_saturated() -> None:
     config = replace(SOON, cooldown_ms=1_000, failback_after_ms=2_000)
     world = saturated(config, PreferredPrimaryRegion="a", Failback="true")

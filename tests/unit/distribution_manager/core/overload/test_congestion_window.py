@@ -37,7 +37,6 @@ def flood(cost, link_rate, written_ms, trip_ms=lambda now_ms: TRIP_MS):
     return len(latencies) * cost / (CAPACITY * RUN_MS), sorted(latencies)[int(0.99 * len(latencies))]
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize(("slow_share", "slow_ms"), [(0.01, 100), (0.02, 50), (0.1, 50), (0.2, 40)])
 def test_an_uneven_disk_does_not_keep_the_link_from_filling(slow_share, slow_ms):
     chance = random.Random(0)

@@ -129,7 +129,6 @@ def test_preferred_and_allowed_regions_are_respected() -> None:
         placements(FOUR, 3, EUROPE, {"dublin": 1}, preferences=allowed)
 
 
-@pytest.mark.medium
 @given(
     st.lists(st.integers(0, 300), min_size=3, max_size=7, unique=True),
     st.integers(1, 3),

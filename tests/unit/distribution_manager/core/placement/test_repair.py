@@ -211,7 +211,6 @@ def test_a_replica_stays_if_it_returns_before_the_learner_is_ready() -> None:
     assert blank(world, "d")
 
 
-@pytest.mark.medium
 def test_the_replica_set_grows_and_shrinks_with_the_shadow_factor() -> None:
     world = grown()
     for factor, members in ((4, "abcde"), (0, "a"), (2, "abc"), (1, "ab"), (4, "abcde")):

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from distribution_manager.core import change_reasons
 from distribution_manager.core.limits import PROMOTE_AFTER_MS
 from distribution_manager.core.manager_messages import Verdict
@@ -25,7 +23,6 @@ def test_without_other_clients_the_replica_nearest_to_the_owner_becomes_primary(
     assert world.failed() == 0
 
 
-@pytest.mark.medium
 def test_the_new_primary_is_near_the_clients_and_the_owner_follows() -> None:
     world = PromotionWorld(PromotionConfig())
     world.drive("a", 500, lambda _: 20)

@@ -66,7 +66,6 @@ def alarms(world: World) -> list[str]:
     return [name for name, one in world.managers.items() if any(isinstance(event, kinds) for event in one.events)]
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("restart", [False, True])
 def test_the_minority_is_isolated_until_it_is_back(restart: bool) -> None:
     world = started()
@@ -98,7 +97,6 @@ def test_an_etcd_without_contents_loses_even_with_most_managers() -> None:
     assert serving(world) == "m3"
 
 
-@pytest.mark.medium
 def test_copied_registrations_do_not_count() -> None:
     world = started()
     other = copy_of(world, ())
@@ -125,7 +123,6 @@ def test_the_fence_outlasts_the_other_side_until_a_recovery() -> None:
     assert serving(world) == "m3"
 
 
-@pytest.mark.medium
 def test_a_restarted_manager_is_not_ready_before_it_is_isolated_again() -> None:
     world = started()
     other = copy_of(world)

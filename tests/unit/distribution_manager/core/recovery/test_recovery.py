@@ -211,7 +211,6 @@ def test_empty_stores_are_no_quorum_and_become_shadows(world: World) -> None:
     assert (world.members, held(world, "a"), held(world, "b")) == ("abc", ["first"], ["first"])
 
 
-@pytest.mark.medium
 def test_of_two_survivors_the_more_recent_one_counts() -> None:
     world = World(managers=3, spares="de")
     world.ask(send("first"))
@@ -228,7 +227,6 @@ def test_of_two_survivors_the_more_recent_one_counts() -> None:
     assert (world.members, held(world, "c")) == ("ce", ["first", "second"])
 
 
-@pytest.mark.medium
 def test_the_export_follows_the_recovery_that_kept_the_least() -> None:
     world = World(managers=3, spares="de")
     world.ask(send("first"))
@@ -291,7 +289,6 @@ def test_a_shard_without_a_log_begins_empty_even_on_a_former_replica(world: Worl
     assert (held(world, "c"), exported(world, "a", Cut())) == (["new"], ["first"])
 
 
-@pytest.mark.medium
 def test_no_shard_begins_outside_its_allowed_regions(world: World) -> None:
     only_a = replace(world.queue, shadow_factor=0, attributes={"AllowedRegions": "a"}, version=2)
     world.put(meta_key(QUEUE_ID), encode_record(only_a))
@@ -300,7 +297,6 @@ def test_no_shard_begins_outside_its_allowed_regions(world: World) -> None:
     assert "AllowedRegions" in plan(world).left_out
 
 
-@pytest.mark.medium
 def test_no_encrypted_shard_begins_on_a_node_without_a_key(world: World) -> None:
     only_a = replace(world.queue, shadow_factor=0, attributes={"KmsMasterKeyId": "k"}, version=2)
     world.put(meta_key(QUEUE_ID), encode_record(only_a))
@@ -422,7 +418,6 @@ def test_a_lost_side_that_only_replaced_its_etcd_does_not_win(world: World) -> N
     assert world.ask(send("second"), manager="m3")[0] is Verdict.DONE
 
 
-@pytest.mark.medium
 def test_a_quarantined_replica_is_not_erased() -> None:
     world = World(managers=3, spares="de")
     world.ask(send("first"))

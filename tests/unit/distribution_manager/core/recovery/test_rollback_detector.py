@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import copy
 
-import pytest
-
 from distribution_manager.core.etcd.records import (
     StoreAgeRecord,
     encode_record,
@@ -66,7 +64,6 @@ def set_back(world: World) -> list[str]:
     return [event.node for event in events if isinstance(event, StoreSetBack)]
 
 
-@pytest.mark.medium
 def test_a_disk_that_was_set_back_loses_nothing() -> None:
     """P1: b is away while a and c acknowledge. Then c's disk forgets that, b returns, and a is lost."""
     world = World(managers=2)
@@ -90,7 +87,6 @@ def test_a_disk_that_was_set_back_loses_nothing() -> None:
     assert set(sent) <= received(world, "m2")
 
 
-@pytest.mark.medium
 def test_managers_keep_their_queues_when_most_disks_were_set_back() -> None:
     """Nodes that count as others from then on still say which managers they see."""
     world = World(managers=3)
@@ -123,7 +119,6 @@ def test_it_is_noticed_although_etcd_was_set_back_and_all_managers_were_restarte
     assert [event.node for event in world.managers["m1"].events if isinstance(event, StoreSetBack)] == ["c"]
 
 
-@pytest.mark.medium
 def test_a_crash_is_no_step_back() -> None:
     world = World(managers=2)
     for _ in range(4):
@@ -149,7 +144,6 @@ def test_an_answer_that_was_late_is_no_step_back() -> None:
     assert set_back(world) == []
 
 
-@pytest.mark.medium
 def test_it_is_noticed_although_the_clock_was_set_back_as_well() -> None:
     """As in a machine that was restored from a snapshot. The manager is new, too."""
     world = World(managers=2)
@@ -171,7 +165,6 @@ def test_it_is_noticed_although_the_clock_was_set_back_as_well() -> None:
     assert set(sent) <= received(world, "m2")
 
 
-@pytest.mark.medium
 def test_an_owner_knows_what_a_store_has_confirmed_though_it_was_set_back_by_seconds() -> None:
     """Its age does not show that. If the owner gave up, the next one would count the store's vote."""
     world = World(managers=2)
@@ -193,7 +186,6 @@ def test_an_owner_knows_what_a_store_has_confirmed_though_it_was_set_back_by_sec
     assert set(sent) <= received(world, "m1")
 
 
-@pytest.mark.medium
 def test_the_same_old_disk_is_noticed_again_before_the_store_was_filled() -> None:
     """Then the replica set still names the store as the copy does."""
     world = World()
@@ -219,7 +211,6 @@ def test_the_same_old_disk_is_noticed_again_before_the_store_was_filled() -> Non
     assert set(sent) <= received(world, "m1")
 
 
-@pytest.mark.medium
 def test_an_operator_who_accepts_old_stores_keeps_what_the_good_one_has() -> None:
     world = World(delays={("m1", "a"): 60})
     send_for(world, 12_000)
@@ -296,7 +287,6 @@ def test_a_disk_that_was_set_back_within_one_generation_has_no_vote() -> None:
     assert set(sent) <= received(world, "m2")
 
 
-@pytest.mark.medium
 def test_if_all_disks_were_set_back_the_queue_waits_for_an_operator() -> None:
     world = World(managers=1)
     first = send_for(world, 12_000)
@@ -317,7 +307,6 @@ def test_if_all_disks_were_set_back_the_queue_waits_for_an_operator() -> None:
     assert set(first) <= received(world, "m1")
 
 
-@pytest.mark.medium
 def test_what_an_operator_accepts_is_filled_again_though_nobody_uses_the_queue() -> None:
     """Until then a single disk may have all that is left."""
     world = World(managers=2)
@@ -340,7 +329,6 @@ def test_what_an_operator_accepts_is_filled_again_though_nobody_uses_the_queue()
     }
 
 
-@pytest.mark.medium
 def test_an_operator_may_accept_a_copy_that_is_older_than_the_store_s_last_incarnation() -> None:
     """The same backup is restored a second time, after the others had filled the store again."""
     world = World()
@@ -367,7 +355,6 @@ def test_an_operator_may_accept_a_copy_that_is_older_than_the_store_s_last_incar
     assert set(sent) <= received(world, "m1")
 
 
-@pytest.mark.medium
 def test_a_disk_that_was_set_back_together_with_etcd_while_another_replica_was_behind() -> None:
     """P1: only a knows better, and its link is up 40 ms later than those of b and c, which are a quorum."""
     world = World()
@@ -387,7 +374,6 @@ def test_a_disk_that_was_set_back_together_with_etcd_while_another_replica_was_b
     assert set(sent) <= received(world, "m1")
 
 
-@pytest.mark.medium
 def test_a_newer_disk_does_not_vote_after_an_older_copy_has_run_in_its_place() -> None:
     """P1: all disks and etcd are restored and go on. Then the first disk of c returns, which knows nothing of that.
 
@@ -416,7 +402,6 @@ def test_a_newer_disk_does_not_vote_after_an_older_copy_has_run_in_its_place() -
     assert set(sent) <= received(world, "m1")
 
 
-@pytest.mark.medium
 def test_a_clock_that_is_set_right_is_no_step_back() -> None:
     """Stores are compared by the time at which they were written, too."""
     world = World(managers=2)
@@ -454,7 +439,6 @@ def test_the_age_of_a_node_that_has_gone_again_is_told_to_others() -> None:
     assert set_back(world) == ["c"]
 
 
-@pytest.mark.medium
 def test_an_operator_hears_of_a_node_that_is_only_away() -> None:
     """P1: a has everything. Without a word about it, b and c would go on without what only a and c had."""
     world = World()
@@ -476,7 +460,6 @@ def test_an_operator_hears_of_a_node_that_is_only_away() -> None:
     assert set(sent) <= received(world, "m1")
 
 
-@pytest.mark.medium
 def test_an_old_disk_is_noticed_although_an_empty_one_has_run_in_its_place() -> None:
     """P1: a and c acknowledge, and both are lost. An empty disk does not help c, so an old copy is put back."""
     world = World()
@@ -501,7 +484,6 @@ def test_an_old_disk_is_noticed_although_an_empty_one_has_run_in_its_place() -> 
     assert set(sent) <= received(world, "m1")
 
 
-@pytest.mark.medium
 def test_it_is_noticed_although_etcd_remembers_only_the_store_before() -> None:
     """The disk was replaced, and both etcd and the new disk were set back later."""
     world = World(managers=2)
@@ -523,7 +505,6 @@ def test_it_is_noticed_although_etcd_remembers_only_the_store_before() -> None:
     assert "c" in set_back(world)
 
 
-@pytest.mark.medium
 def test_a_receipt_handle_from_before_does_not_delete_a_later_message() -> None:
     """P1: consumers repeat a delete while the queue waits for the operator. Its message is lost, and others come."""
     world = World()

@@ -80,7 +80,6 @@ def test_neither_a_wrong_clock_nor_a_longer_retention_makes_a_former_record_coun
     assert world.nodes["a"].core.replicas[SHARD].machine.settings.retention_ms == MINUTE_MS
 
 
-@pytest.mark.medium
 def test_the_record_of_a_queue_without_an_owner_comes_back_without_a_request() -> None:
     """The restored etcd names an owner that lives, but has handed the queue over since. The next owner was stopped."""
     world = World(managers=2)

@@ -166,7 +166,6 @@ def test_a_shard_of_version_1_gets_the_record_when_it_is_raised() -> None:
     assert records == [1, 1, 1]
 
 
-@pytest.mark.medium
 def test_queues_that_etcd_knows_are_not_offered() -> None:
     """Neither are deleted ones, nor those whose record cannot be read. Nodes are rarely asked."""
     world = World()

@@ -43,7 +43,6 @@ def traffic(world, duration_ms):
     return Counter(type(message) for *_, message in world.sent) + Counter(alarms=alarms)
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("make", [serving, lambda: serving("q.fifo"), ShardedWorld], ids=["standard", "fifo", "shards"])
 def test_waiting_adds_no_message_to_those_of_an_idle_cluster(make):
     world = make()
@@ -132,7 +131,6 @@ def test_an_owner_that_etcd_does_not_tell_of_its_successor_gives_its_polls_up(ma
     assert list(map(bodies, answers)) == [["body"]] * is_told
 
 
-@pytest.mark.medium
 def test_staggered_polls_pin_a_bounded_number_of_results():
     world, polls, most = serving(), [], 0
     for _ in range(24):
@@ -146,7 +144,6 @@ def test_staggered_polls_pin_a_bounded_number_of_results():
     assert not any(answers for _, answers in polls)
 
 
-@pytest.mark.medium
 def test_a_long_wait_does_not_count_as_overload_when_a_backlog_appears():
     world = serving(delays={("m1", "m2"): 20, ("m2", "m1"): 20})
     answers = [world.submit(Receive(), WAIT_MS_MAX, "m2") for _ in range(100)]

@@ -141,7 +141,6 @@ def test_a_lost_forward_is_repeated_with_the_next_owner() -> None:
 # --- deadlines -----------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("manager", ["m1", "m2"], ids=["at the owner", "forwarded"])
 def test_a_request_ends_once_at_its_deadline(manager: str) -> None:
     """The owner and its links are alive, but no quorum confirms its entries."""

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from distribution_manager.core.etcd.records import Drain, encode_record, node_drain_key
 from distribution_manager.core.limits import RESULT_BOUND_MS, TIMEOUT_ROUND_TRIPS
 from tests.simulation.cluster.crowded_world import CrowdedWorld
@@ -11,7 +9,6 @@ from tests.simulation.cluster.crowded_world import CrowdedWorld
 STEADY = {"duration_ms": 4_000, "step_ms": 20}
 
 
-@pytest.mark.medium
 def test_a_far_learner_takes_the_place_of_a_near_replica() -> None:
     world = CrowdedWorld(after_ms=0)
     shard = world.add_queue("a b")
@@ -22,7 +19,6 @@ def test_a_far_learner_takes_the_place_of_a_near_replica() -> None:
     world.check_messages()
 
 
-@pytest.mark.medium
 def test_a_far_node_with_a_new_store_gets_its_vote() -> None:
     world = CrowdedWorld()
     shard = world.add_queue()
@@ -33,7 +29,6 @@ def test_a_far_node_with_a_new_store_gets_its_vote() -> None:
     world.check_messages()
 
 
-@pytest.mark.medium
 def test_a_queue_fails_back_to_a_far_region() -> None:
     world = CrowdedWorld()
     shard = world.add_queue(PreferredPrimaryRegion="c", Failback="true")

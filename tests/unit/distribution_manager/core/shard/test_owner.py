@@ -163,7 +163,6 @@ def test_a_full_memory_does_not_slow_the_consumers_of_a_backlog_that_is_in_it(mo
         assert isinstance(world.ask(Receive(10))[1], Batch)
 
 
-@pytest.mark.medium
 def test_a_full_memory_does_not_limit_what_a_fifo_queue_has_in_flight(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its messages in flight are a part of its window."""
     monkeypatch.setattr(memory_window, "FIFO_WINDOW_MESSAGES", STANDARD_WINDOW_MESSAGES)
@@ -174,7 +173,6 @@ def test_a_full_memory_does_not_limit_what_a_fifo_queue_has_in_flight(monkeypatc
         assert isinstance(world.ask(Receive(10))[1], Batch)
 
 
-@pytest.mark.medium
 def test_a_backlog_expires_quickly_although_no_client_uses_the_queue() -> None:
     world = serving()
     world.ask(Send([Content("")] * 20_000))
@@ -185,7 +183,6 @@ def test_a_backlog_expires_quickly_although_no_client_uses_the_queue() -> None:
     assert held(world) == 0
 
 
-@pytest.mark.medium
 def test_a_fifo_backlog_expires_at_its_own_pace() -> None:
     world, count = World(name="q.fifo"), 8 * EXPIRE_PER_ENTRY_MAX
     world.ask(Send([Content("", b"", "group", f"{number}") for number in range(count)]))

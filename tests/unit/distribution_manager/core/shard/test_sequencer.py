@@ -70,7 +70,6 @@ def test_only_a_repetition_of_the_owners_last_command_of_a_kind_is_dropped() -> 
     assert leader.sequencer.internal == [one, Tick(), other, one]
 
 
-@pytest.mark.medium
 def test_an_operation_takes_one_round_trip_to_the_nearer_shadow() -> None:
     world = World(delays={("m1", "a"): LOCAL_MS, ("m1", "b"): NEARER_MS, ("m1", "c"): FARTHER_MS})
     world.run(2_000)

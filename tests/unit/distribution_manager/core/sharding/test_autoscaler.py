@@ -75,7 +75,6 @@ def test_a_queue_grows_past_an_idle_shard_that_has_lost_most_of_its_stores() -> 
     assert world.states == ("open", "idle", "open")
 
 
-@pytest.mark.medium
 def test_no_shard_is_added_for_one_that_is_merely_silent() -> None:
     world = ShardedWorld(2)
     world.change(Shards="1")
@@ -101,7 +100,6 @@ def test_shards_that_a_restored_etcd_lacks_come_back_with_their_messages() -> No
     assert bodies(world.ask(Receive(), 5_000, within_ms=6_000)) == ["x"]
 
 
-@pytest.mark.medium
 def test_a_shard_returns_to_its_region_after_an_outage() -> None:
     world = ShardedWorld()
     world.give("m3", "x")
@@ -115,7 +113,6 @@ def test_a_shard_returns_to_its_region_after_an_outage() -> None:
     world.wait(lambda: world.managers["m3"].core.ownership.leader(shard), step_ms=250)
 
 
-@pytest.mark.medium
 def test_a_region_that_was_away_when_shards_were_added_gets_one_later() -> None:
     world = ShardedWorld(1)
     world.crash("c")
@@ -142,7 +139,6 @@ def test_the_first_owner_of_a_new_shard_has_not_restarted() -> None:
     assert owner.cause == "created"
 
 
-@pytest.mark.medium
 def test_shards_follow_the_load_to_its_region_and_go_with_it() -> None:
     world = ShardedWorld(1, MaxShards="2", ShardMessageRate="20", MessageRetentionPeriod="5")
     world.wait(lambda: world.give("m3", *"0123456789") or world.states == ("open", "open"), step_ms=200)
@@ -150,7 +146,6 @@ def test_shards_follow_the_load_to_its_region_and_go_with_it() -> None:
     world.wait(lambda: world.states == ("open", "idle"), within_ms=120_000, step_ms=500)
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("size", ["MaxMessagesPerShard", "MaxBytesPerShard"])
 def test_a_queue_grows_at_four_fifths_of_its_size_and_refuses_only_when_all_shards_are_full(size: str) -> None:
     world = ShardedWorld(1, MaxShards="2", **{size: "10"})

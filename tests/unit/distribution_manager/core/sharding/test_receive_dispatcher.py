@@ -60,7 +60,6 @@ def test_priorities_hold_across_shards(priority: int, consumer: str, first: str)
     assert world.take(consumer) == [first]
 
 
-@pytest.mark.medium
 def test_a_message_that_keeps_coming_back_starves_no_shard() -> None:
     world = ShardedWorld()
     world.give("m1", "poison")
@@ -69,7 +68,6 @@ def test_a_message_that_keeps_coming_back_starves_no_shard() -> None:
     assert ["x"] in [world.take("m1", 10, 0) for _ in range(3) if not world.run(300)]
 
 
-@pytest.mark.medium
 def test_a_noisy_tenant_starves_no_shard() -> None:
     world = ShardedWorld()
     world.ask(Send([Content("noisy", group_id="tenant")] * 10))
@@ -96,7 +94,6 @@ def test_a_manager_that_reaches_no_shard_never_says_empty() -> None:
     assert world.ask(Receive(), within_ms=12_000)[0] is Verdict.EXPIRED
 
 
-@pytest.mark.medium
 def test_idle_consumers_cost_the_owners_nothing_and_one_message_wakes_one() -> None:
     world = ShardedWorld()
     polls = [world.submit(Receive(), 4_000) for _ in range(500)]

@@ -92,7 +92,6 @@ def test_a_retry_finds_room_outside_a_full_home_shard() -> None:
     assert world.held() == [10, 1, 0]
 
 
-@pytest.mark.medium
 def test_a_retry_fails_while_a_shard_cannot_say_whether_it_has_the_message() -> None:
     world = ShardedWorld()
     silent = world.stored.shard(2)
@@ -170,7 +169,6 @@ def test_other_sends_need_no_result_beside_an_inherited_fence() -> None:
     assert send(world, "m2", 1) == STORED
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("shards", [1, 3])
 @pytest.mark.parametrize("seed", range(4))
 def test_attempts_in_any_order_store_what_is_acknowledged_once(shards: int, seed: int) -> None:

@@ -62,7 +62,6 @@ def test_a_backlog_in_the_home_shard_hides_no_new_shard() -> None:
     assert ["old"] in [world.take("m4") for _ in range(4) if not world.run(400)]
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("shards", [1, 2])
 def test_its_waiting_consumer_follows_several_changes(shards: int) -> None:
     world = ShardedWorld(shards, managers=4)
@@ -93,7 +92,6 @@ def test_its_sends_are_refused_only_when_the_new_shards_are_full_too() -> None:
     assert world.held() == [10, 10, 10]
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("was_open", [False, True])
 def test_a_shard_that_it_should_open_is_taken_from_it_when_its_lease_ends(was_open: bool) -> None:
     """m1 is in its region, so the shard's place stays a good one."""

@@ -609,7 +609,6 @@ async def send_all(writer: asyncio.StreamWriter, data: bytes) -> None:
     await writer.drain()
 
 
-@pytest.mark.medium
 @pytest.mark.skipif(not hasattr(socket, "TCP_USER_TIMEOUT"), reason="TCP_USER_TIMEOUT exists only on Linux")
 async def test_a_client_that_reads_no_answers_is_disconnected(start: Start) -> None:
     manager = await start_memory_manager()

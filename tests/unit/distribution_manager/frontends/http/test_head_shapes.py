@@ -26,7 +26,6 @@ def whole(reader, data):
     return None if (shape := reader.shape_for(data)) is None else shape.read(data)
 
 
-@pytest.mark.medium
 def test_every_change_of_one_byte() -> None:
     reader, taken = after(USUAL), 0
     for place in range(len(USUAL) + 1):

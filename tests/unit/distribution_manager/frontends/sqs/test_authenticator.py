@@ -322,7 +322,6 @@ def test_an_unreadable_stored_policy_denies_everyone(door: Door, client: Client,
 # --- limits --------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.medium
 def test_throttling_is_an_error_that_sdks_back_off_on(door: Door, client: Client) -> None:
     slow = client("slow")
     slow.list_queues()

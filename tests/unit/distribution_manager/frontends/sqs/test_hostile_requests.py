@@ -223,7 +223,6 @@ def test_query_of_any_names(endpoint: Endpoint, operation: str, pairs: list[tupl
     check_xml(endpoint.answer("POST", "/", {}, form.encode()))
 
 
-@pytest.mark.medium
 @given(st.binary(max_size=200), st.text(string.printable.replace("\r", "").replace("\n", ""), max_size=40))
 @FUZZ
 def test_anything(endpoint: Endpoint, body: bytes, value: str) -> None:

@@ -89,7 +89,6 @@ def test_headers(port: int, name: str, edits: list[Edit]) -> None:
         check(send(port, {**headers, name: changed}))
 
 
-@pytest.mark.medium
 @settings(max_examples=150, deadline=None)
 @given(EDITS, st.booleans())
 def test_queries(port: int, edits: list[Edit], json: bool) -> None:

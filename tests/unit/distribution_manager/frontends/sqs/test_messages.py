@@ -159,7 +159,6 @@ def test_whole_batch_refused(sqs: Any, url: str) -> None:
     assert refused(sqs.change_message_visibility_batch, QueueUrl=url, Entries=[])[0].endswith("EmptyBatchRequest")
 
 
-@pytest.mark.medium
 def test_size_limits_at_their_edge(sqs: Any, url: str) -> None:
     sqs.send_message(QueueUrl=url, MessageBody="x" * MESSAGE_BYTES_MAX)
     attribute = {"a": {"DataType": "String", "StringValue": "v"}}

@@ -287,7 +287,6 @@ def test_only_the_request_that_botocore_signed_is_accepted(  # noqa: PLR0917
     refused("SignatureDoesNotMatch", message._replace(headers=altered))
 
 
-@pytest.mark.medium
 @settings(max_examples=100, deadline=None)
 @given(st.lists(SEGMENT, max_size=3), QUERY, st.none() | PRINTABLE, st.integers(1, 604_800), st.data())
 def test_presigned_by_botocore(

@@ -232,7 +232,6 @@ def test_a_deep_queue_agrees_with_the_reference(fifo: bool, seed: int, monkeypat
     run(fifo, steps, chance.random() < 0.5, chance.random() < 0.1, chance.choice([0, 3, 100]))
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("fifo", [False, True], ids=["standard", "fifo"])
 @pytest.mark.parametrize("seed", range(40))
 def test_contents_that_stay_in_the_store_change_nothing(fifo: bool, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:

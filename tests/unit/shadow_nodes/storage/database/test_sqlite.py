@@ -109,7 +109,6 @@ def test_dropped_rows_are_erased_in_steps(tmp_path: Path, restart: bool) -> None
     store.close()
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("restart", [False, True])
 def test_space_can_be_reclaimed_without_further_writes(tmp_path: Path, restart: bool) -> None:
     store = OldStore(tmp_path)

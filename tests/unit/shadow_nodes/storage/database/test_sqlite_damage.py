@@ -131,7 +131,6 @@ def spread(size: int, count: int, seed: int) -> Iterator[int]:
         yield chance.randrange(part * size // count, (part + 1) * size // count)
 
 
-@pytest.mark.medium
 def test_unchanged_files_are_read_completely(live: Specimen, closed: Specimen) -> None:
     assert live.opened({}) == live.contents
     assert live.opened({}, stale_mark=True) == live.contents
@@ -234,7 +233,6 @@ def test_flipped_bits_in_the_database_are_noticed(name: str, request: pytest.Fix
     assert noticed > len(positions) // 8
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("name", ["live", "closed"])
 def test_a_truncated_database_is_refused(name: str, request: pytest.FixtureRequest) -> None:
     """It may be an incomplete copy."""

@@ -299,7 +299,6 @@ else:
 """
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("when", ["opening", "reading"])
 def test_a_failed_allocation_does_not_condemn_the_store(tmp_path: Path, when: str) -> None:
     entries = [LogEntry(1, seq, os.urandom(3_000_000), 0) for seq in range(1, 6)]

@@ -18,7 +18,6 @@ def entry(seq, segment, epoch=1):
     return Position(epoch, seq, 0), place_at(segment, seq), seq % 7
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("has_disk", [True, False])
 @pytest.mark.parametrize("seed", range(10))
 def test_random_changes(tmp_path, monkeypatch, seed, has_disk):

@@ -103,7 +103,6 @@ def history(path: Path, chance: Random) -> Iterator[tuple[int, list[Commits]]]:
     log.close()
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 20))])
 def test_a_kill_or_a_power_loss_at_every_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     (tmp_path / "live").mkdir()

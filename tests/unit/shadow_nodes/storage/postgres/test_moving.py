@@ -55,7 +55,6 @@ class Node:
         return found
 
 
-@pytest.mark.medium
 def test_there_and_back(site: Site) -> None:
     node = Node(site)
     everything = node.stores()["LogStore"]
@@ -101,7 +100,6 @@ def test_half_a_copy_is_never_used(site: Site, monkeypatch: pytest.MonkeyPatch) 
     assert node.stores() == {}
 
 
-@pytest.mark.medium
 def test_a_backup_from_an_earlier_stay_in_postgresql_has_no_vote(site: Site) -> None:
     node = Node(site)
     node.move("to-postgresql")

@@ -33,7 +33,6 @@ def upgraded(**attributes: Any) -> Shard:
     return shard
 
 
-@pytest.mark.medium
 @settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.lists(st.tuples(st.integers(0, 6), st.integers(0, 3)), max_size=10))
 def test_runs_in_any_order_leave_no_gap_and_no_repeat(runs: list[tuple[int, int]]) -> None:

@@ -61,7 +61,6 @@ def history(chance):
         yield Entry(1, seq, now_ms, [session], [operation], unix_offset_ms=offset_ms)
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(34))
 def test_a_run_changes_nothing_but_the_cost(seed, monkeypatch):
     chance = Random(seed)
