@@ -6,12 +6,15 @@ import gc
 import json
 import os
 import signal
+import sys
 import warnings
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
 
+from shadowq_tools.local_cluster import cluster, processes
+from tests.fork_server import ForkServers
 from tests.gates import gates, is_case_of
 from tests.postgres_server import ABSENT, PostgresServer, programs
 
@@ -19,10 +22,25 @@ SERIAL_DIRECTORIES = ("tests/drills/", "tests/integration/conformance/clients/",
 """Each drill puts load on a cluster. The tests of clients and of deployments share installations."""
 
 
+FORK_SERVERS = pytest.StashKey[ForkServers]()
+
+
 def pytest_configure() -> None:
     """A shell's background jobs ignore SIGINT, and so would the commands that tests interrupt."""
     if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Long tests start their clusters' processes from scratch, as users do. The others fork them, on Linux."""
+    if sys.platform != "linux":
+        return
+    stash = item.config.stash
+    if FORK_SERVERS not in stash:
+        stash[FORK_SERVERS] = ForkServers()
+        item.config.add_cleanup(stash[FORK_SERVERS].close)
+    cluster.spawn = processes.spawn if item.get_closest_marker("long") else stash[FORK_SERVERS].spawn
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -169,7 +169,7 @@ def make_client(session: boto3.session.Session, endpoint: str, service: str = "s
     )
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     with LocalCluster(
         tmp_path_factory.mktemp("conformance"), port=0, encrypts=True, commands=StrictCommands()
@@ -203,7 +203,7 @@ def _benches(
         yield made
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def benches(cluster: LocalCluster, sdk_sessions: dict[str, boto3.session.Session]) -> Iterator[dict[str, Bench]]:
     """A Bench of the cluster for each protocol, by the protocol's name."""
     yield from _benches(sdk_sessions, cluster, cluster.endpoints)
