@@ -106,28 +106,37 @@ clean: ## remove virtual environments, caches and build output; data directories
 
 ## Tests that CI runs (ARGS="-k failover" selects some)
 
-test: test-quick test-medium test-cluster test-drills test-clients ## the next five targets: no tests marked "slow" or "long"
+MARKED := not slow and not long
+COVERED = COVERAGE_FILE=build/coverage/$@-$(firstword $(MARKED)) $(BIN)/pytest --cov --cov-report=
+# With ARGS, a part may select no test, for which pytest exits with 5.
+PART = $(if $(COVERAGE),$(COVERED),$(BIN)/pytest) -m "$(MARKED)" -rsfE --durations=8 $(1) $(ARGS) $(if $(ARGS),|| [ $$? = 5 ])
 
-# Three workers keep two cores busy: many tests wait for a disk or a timer.
-LIGHT := not (cluster or clients or terraform or chart or slow or long)
-COVERED := --cov --cov-report=term:skip-covered
-test-quick: $(READY) postgresql ## the quick unit tests (COVERAGE=1 prints branch coverage)
-	$(BIN)/pytest -n 3 --dist worksteal -m "not medium and $(LIGHT)" --durations=5 $(if $(COVERAGE),$(COVERED)) tests/unit $(ARGS)
+test: $(READY) postgresql ## all tests without a marker, in three parts: the next three targets
+	@sh tools/beside.sh '$(MAKE) test-virtual-time' '$(MAKE) --keep-going test-real-time test-drills'
 
-test-medium: $(READY) postgresql ## the other tests without clusters (COVERAGE=1 adds to that coverage)
-	$(BIN)/pytest -n 3 --dist worksteal -m "medium and $(LIGHT)" --durations=5 $(if $(COVERAGE),$(COVERED) --cov-append) $(ARGS)
+# No delay can change these results, so they get the CPU time that the other parts leave, and may wait long for it.
+VIRTUAL_TIME := tests/simulation tests/unit/distribution_manager/core tests/unit/shadow_nodes/core
+test-virtual-time: $(READY) ## the simulation, and the unit tests of the cores
+	$(call PART,-n 2 --dist worksteal --timeout 1800 $(VIRTUAL_TIME))
 
-# Three files at a time: these tests mostly wait for processes.
-test-cluster: $(READY) ## tests with real processes
-	$(BIN)/pytest -n 3 --dist loadfile -m "cluster and not long and not slow" --ignore tests/drills --durations=12 $(ARGS)
+# These tests mostly wait for processes, disks and timers. The longest files come first.
+test-real-time: $(READY) postgresql ## the other tests, except for drills; installs SQS clients into .pytest_cache
+	$(call PART,-n 4 --dist loadfile --no-loadscope-reorder $(addprefix --ignore ,$(VIRTUAL_TIME) tests/drills))
 
-# One at a time: drills depend on timing, and put load on their clusters.
-test-drills: $(READY) ## failures under load
-	$(BIN)/pytest -m "cluster and not long and not slow" --durations=12 tests/drills $(ARGS)
+test-drills: $(READY) ## failures under load; they depend on timing, and so run one at a time
+	$(call PART,tests/drills)
 
-# The clients are installed once, into .pytest_cache. Without a network, these tests are skipped.
-test-clients: $(READY) postgresql ## SQS clients from PyPI and npm
-	$(BIN)/pytest -m "clients and not slow" -rs tests/integration/conformance/clients $(ARGS)
+test-slow: $(READY) postgresql brokers ## the same three parts, for the tests marked "slow"
+	@$(INSTALL) pgbouncer prometheus
+	@$(MAKE) test MARKED="slow and not long"
+
+test-quick: $(READY) postgresql ## only the unit tests of "make test"
+	$(call PART,-n 3 --dist worksteal tests/unit)
+
+coverage: $(READY) ## the branch coverage of "make test test-slow", within pytest's own processes
+	rm -rf build/coverage && mkdir -p build/coverage
+	$(MAKE) test test-slow COVERAGE=1
+	$(BIN)/coverage combine --quiet build/coverage/* && $(BIN)/coverage report --skip-covered
 
 # The other targets use the Python of .python-version. Applications may have a newer one.
 CLIENT_LIBRARIES := $(addprefix tests/integration/workers/test_,$(addsuffix .py,values lazy_annotations pydantic_models functions steps outcomes worker hooks)) \
@@ -135,40 +144,20 @@ CLIENT_LIBRARIES := $(addprefix tests/integration/workers/test_,$(addsuffix .py,
 test-newest-python: .venv-3.15/.ready ## functions, workers, Django and Celery on Python 3.15; needs python3.15 or micromamba
 	.venv-3.15/bin/pytest -n 2 --dist loadfile -m "not long and not slow" -rsfE $(CLIENT_LIBRARIES) $(ARGS)
 
-# One worker runs the drills, one at a time, while the other runs the rest: see tests/conftest.py.
-test-slow: $(READY) postgresql brokers ## the tests marked "slow", apart from the simulation's
-	@$(INSTALL) pgbouncer prometheus
-	$(BIN)/pytest -n 2 --dist loadgroup -m "slow and not long" --ignore tests/simulation -rsfE --durations=12 $(ARGS)
-
-# In CI these get only the CPU time that the other targets leave, so a test may wait for many minutes.
-test-simulation: $(READY) ## the simulation's tests marked "slow"
-	$(BIN)/pytest -n 2 --dist worksteal -m "slow and not long" --timeout 1800 tests/simulation $(ARGS)
-
-test-console: $(READY) ## the console in headless Chromium and Firefox (ARGS=--screenshots=DIR saves every page)
-	@$(INSTALL) chromium firefox-esr npm
-	@$(call pip,$(VENV)) --group browser
-	@cd tools/console && npm ci --silent --ignore-scripts
-	$(BIN)/pytest -rs --durations=3 tests/integration/console $(ARGS)
-
-test-terraform: $(READY) ## Terraform's AWS provider as a client; skipped if it is not installed
-	$(BIN)/pytest -m terraform -rs tests/integration/conformance/clients $(ARGS)
-
-CHART_PATH := PATH="$(CURDIR)/.kubernetes/bin:$(CURDIR)/$(BIN):$$PATH"
-test-chart: $(READY) chart-programs ## lint, install and upgrade the Helm chart on a real Kubernetes control plane
-	$(CHART_PATH) $(BIN)/pytest -m "chart and not long" -rs --durations=3 tests/deployment/chart $(ARGS)
-
 ## The tests that CI leaves out
 
 # Together with .ci/run, these select each test once: see tests/unit/test_gates.py. The cheapest come first.
-REST := test-django test-s3 test-resends test-balancers test-image test-lowest test-kafka test-celery test-python315 \
-	sim moves test-long test-long-simulation test-long-drills test-postgresql test-deployment test-production mutations
+REST := test-django test-s3 test-resends test-balancers bench-smoke test-image test-lowest test-kafka test-python315 \
+	test-console test-chart test-celery sim moves test-long test-long-simulation test-long-drills test-postgresql \
+	test-deployment test-production mutations
 test-rest: $(READY) ## all targets of this section, with a table of verdicts; takes hours, and resumes (REST="sim moves")
 	@$(BIN)/python tools/verdicts.py $(REST)
 
-WITH_OWN_TARGET := console deployment drills kafka simulation conformance/clients/test_resends.py integration/test_backup_in_minio.py
+WITH_OWN_TARGET := deployment drills simulation \
+	$(addprefix integration/,console kafka conformance/clients/test_resends.py test_backup_in_minio.py)
 test-long: $(READY) long-programs ## the tests marked "long" that no other target runs
 	@$(INSTALL) postgresql-15 postgresql-newest
-	$(BIN)/pytest -n 2 --dist loadgroup -m long $(addprefix --ignore tests/,$(WITH_OWN_TARGET)) -rsfE --durations=12 $(ARGS)
+	$(BIN)/pytest -n 2 --dist loadfile -m long $(addprefix --ignore tests/,$(WITH_OWN_TARGET)) -rsfE --durations=12 $(ARGS)
 
 test-long-drills: $(READY) long-programs ## the drills marked "long", one at a time
 	$(BIN)/pytest -m long -rsfE --durations=12 tests/drills $(ARGS)
@@ -229,9 +218,19 @@ test-balancers: $(READY) ## HAProxy, nginx and keepalived in front of managers
 	@$(INSTALL) haproxy nginx keepalived ip curl
 	$(BIN)/pytest -rs tests/deployment/test_balancers.py $(ARGS)
 
-test-deployment: $(READY) chart-programs postgresql ## terraform/ on local test machines, and the long chart tests; 40 minutes
+test-console: $(READY) ## the console in headless Chromium and Firefox (ARGS=--screenshots=DIR saves every page)
+	@$(INSTALL) chromium firefox-esr npm
+	@$(call pip,$(VENV)) --group browser
+	@cd tools/console && npm ci --silent --ignore-scripts
+	$(BIN)/pytest -rs --durations=3 tests/integration/console $(ARGS)
+
+CHART_PATH := PATH="$(CURDIR)/.kubernetes/bin:$(CURDIR)/$(BIN):$$PATH"
+test-chart: $(READY) chart-programs postgresql ## lint, install and upgrade the Helm chart on a real Kubernetes control plane
+	$(CHART_PATH) $(BIN)/pytest -rs --durations=3 tests/deployment/chart $(ARGS)
+
+test-deployment: $(READY) chart-programs postgresql ## terraform/ on local test machines; half an hour
 	@$(INSTALL) mkfs.xfs
-	$(CHART_PATH) $(BIN)/pytest -m "terraform or (chart and long)" -rs tests/deployment $(ARGS)
+	$(CHART_PATH) $(BIN)/pytest -rs $(addprefix tests/deployment/,test_aws.py test_aws_small.py test_examples.py) $(ARGS)
 
 # Skipped without root on Debian. It installs packages only inside its machines.
 test-production: $(READY) ## follow docs/production.md and docs/init.md on local test machines; 45 minutes
@@ -254,7 +253,7 @@ bench: $(BENCH_READY) postgresql ## compare with NATS, RabbitMQ, moto and minima
 bench-quick: $(BENCH_READY) postgresql ## a short comparison; 3 minutes
 	$(BENCH_BIN)/python -m benchmarks.compare --quick $(ARGS)
 
-bench-smoke: $(BENCH_READY) ## only check that the benchmarks run; part of CI
+bench-smoke: $(BENCH_READY) ## only check that the benchmarks run; part of test-rest
 	$(BENCH_BIN)/python -m benchmarks.compare --smoke
 	$(BENCH_BIN)/python -m benchmarks.many_queues --queues 20 create use memory
 	$(BENCH_BIN)/python -m benchmarks.depth --messages 2000 --operations 64

@@ -18,10 +18,6 @@ from tests.fork_server import ForkServers
 from tests.gates import gates, is_case_of
 from tests.postgres_server import ABSENT, PostgresServer, programs
 
-SERIAL_DIRECTORIES = ("tests/drills/", "tests/integration/conformance/clients/", "tests/deployment/")
-"""Each drill puts load on a cluster. The tests of clients and of deployments share installations."""
-
-
 FORK_SERVERS = pytest.StashKey[ForkServers]()
 
 
@@ -80,13 +76,6 @@ def pytest_runtest_teardown(item: pytest.Function, nextitem: pytest.Item | None)
         gc.freeze()
         if leaks:
             pytest.fail(f"this file has leaked: {[str(leak.message) for leak in leaks]}", pytrace=False)
-
-
-def pytest_itemcollected(item: pytest.Item) -> None:
-    """With ``--dist loadgroup``, one worker runs all tests of a file, or of a serial directory."""
-    if item.config.getoption("loadgroup", False):
-        file = item.nodeid.partition("::")[0]
-        item.add_marker(pytest.mark.xdist_group(next(filter(file.startswith, SERIAL_DIRECTORIES), file)))
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

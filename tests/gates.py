@@ -20,5 +20,4 @@ def gates() -> list[str]:
 
 
 def is_case_of(node_id: str, gate: str) -> bool:
-    """xdist appends "@" and the test's group."""
-    return node_id == gate or node_id.startswith((f"{gate}::", f"{gate}[", f"{gate}@"))
+    return node_id == gate or node_id.startswith((f"{gate}::", f"{gate}["))

@@ -37,7 +37,7 @@ from tests.issuer import ROLE_ARN, LocalIssuer
 from tests.postgres_server import ABSENT, PASSWORD, PostgresServer, programs
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.terraform, pytest.mark.timeout(6000)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(6000)]
 
 START_S = 600
 CONSTRAINTS = ROOT / "shadowq" / "constraints.txt"

@@ -18,7 +18,7 @@ from tests.deployment.conftest import NEXT_VERSION, ROOT, wheel_name
 from tests.deployment.load import MANAGER_RESTARTS, under_load
 
 pytestmark = [
-    pytest.mark.terraform,
+    pytest.mark.long,
     pytest.mark.timeout(3000),
     pytest.mark.skipif(shutil.which("terraform") is None, reason="there is no terraform on this machine"),
 ]

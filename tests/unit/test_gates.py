@@ -39,6 +39,7 @@ def selected(suite: dict[str, list[str]], targets: str) -> Iterator[str]:
     parser = argparse.ArgumentParser()
     parser.add_argument("paths", nargs="*", default=["tests"])
     parser.add_argument("--ignore", action="append", default=[])
+    parser.add_argument("--no-loadscope-reorder", action="store_true")
     for option in ("-m", "-n", "-r", "--dist", "--durations", "--timeout"):
         parser.add_argument(option, default="True")
     done = run("make", "--dry-run", *targets.split(), "COVERAGE=")

@@ -14,7 +14,7 @@ from tests.deployment.chart.conftest import Kubernetes
 from tests.deployment.machines import GATEWAY
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.chart, pytest.mark.long, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
 
 WAIT_S = 240
 RELEASE = "kept-one"

@@ -19,7 +19,7 @@ from tests.deployment.machines import GATEWAY
 from tests.postgres_server import ABSENT, PostgresServer, programs
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.chart, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
 
 WAIT_S = 60
 NO_QUORUM = ("ServiceUnavailable", "InternalError")
@@ -105,7 +105,6 @@ def test_three_regions_are_upgraded_under_load(kubernetes: Kubernetes, tmp_path:
     assert len(kubernetes.get("persistentvolumeclaims", "data-live")) == len(releases)
 
 
-@pytest.mark.long
 def test_a_region_with_tls_everywhere_is_spread_and_keeps_its_budget(kubernetes: Kubernetes, tmp_path: Path) -> None:
     release = "tls-one"
     kubernetes.add_secret("tls", "--from-file=ca.crt,tls.crt,tls.key")
@@ -140,7 +139,6 @@ def test_a_region_with_tls_everywhere_is_spread_and_keeps_its_budget(kubernetes:
     assert "2 nodes run" in kubernetes.helm("upgrade", release, *values, "nodes.replicas=1", fails=True)
 
 
-@pytest.mark.long
 def test_a_node_leaves(kubernetes: Kubernetes) -> None:
     release, node, values = "less-one", "less-one-node-1", ["managers.replicas=1"]
     kubernetes.helm("install", release, *values, "nodes.replicas=2")
@@ -152,7 +150,6 @@ def test_a_node_leaves(kubernetes: Kubernetes) -> None:
     kubernetes.helm("upgrade", release, *values, "nodes.replicas=1")
 
 
-@pytest.mark.long
 def test_tls_is_turned_on_region_by_region_under_load(kubernetes: Kubernetes, tmp_path: Path) -> None:
     """With two regions, every call needs the links between them."""
     releases, plain = ("late-one", "late-two"), "managers.replicas=1"
@@ -170,7 +167,6 @@ def test_tls_is_turned_on_region_by_region_under_load(kubernetes: Kubernetes, tm
                 kubernetes.helm("upgrade", release, tls, f"links.tlsMode={mode}")
 
 
-@pytest.mark.long
 @pytest.mark.skipif(programs() is None, reason=ABSENT)
 def test_each_node_has_its_own_database(kubernetes: Kubernetes) -> None:
     with PostgresServer(enter=kubernetes.enter_network) as server:
@@ -188,7 +184,6 @@ def test_each_node_has_its_own_database(kubernetes: Kubernetes) -> None:
         assert used == [("node_0",), ("node_1",)]
 
 
-@pytest.mark.long
 @pytest.mark.skipif(programs() is None, reason=ABSENT)
 def test_a_store_moves_to_postgresql_and_back(kubernetes: Kubernetes, tmp_path: Path) -> None:
     """The node has the only replica, so the messages can be nowhere else. Calls fail while it moves."""

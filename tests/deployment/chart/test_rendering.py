@@ -18,7 +18,7 @@ from shadowq.settings import add_settings
 from tests.deployment.chart.conftest import CHART, REQUIRED, need, set_options
 from tests.integration.conformance.clients.conftest import Clients, run
 
-pytestmark = pytest.mark.chart
+pytestmark = pytest.mark.long
 
 MONITORED = "prometheus.serviceMonitor.enabled=true,networkPolicy.monitoring[0].ipBlock.cidr=10.9.0.0/16"
 SCALED = f"{MONITORED},prometheus.url=http://p:9090,managers.autoscaling.enabled=true,nodes.autoscaling.enabled=true"
@@ -65,7 +65,6 @@ def test_lint(values: tuple[str, ...]) -> None:
     assert done.returncode == 0, done.stdout
 
 
-@pytest.mark.long  # the schemas are 17,000 files to install
 @pytest.mark.timeout(900)
 def test_objects_fit_their_schemas(pytestconfig: pytest.Config, tmp_path: Path) -> None:
     items = {json.dumps(item) for values in VARIANTS.values() for item in render(*set_options(*values)).values()}

@@ -6,6 +6,7 @@ and show the installer's message.
 
 from __future__ import annotations
 
+import fcntl
 import hashlib
 import os
 import shutil
@@ -82,7 +83,10 @@ class Clients:
 
     def _installed(self, name: str, contents: bytes, install: Install) -> Path:
         folder = self._cache / f"{name}-{hashlib.sha256(contents).hexdigest()[:12]}"
-        if not folder.exists():
+        with folder.with_suffix(".lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)  # Another worker may need the same client.
+            if folder.exists():
+                return folder
             new = folder.with_suffix(".new")
             shutil.rmtree(new, ignore_errors=True)
             done = subprocess.run(install(new), capture_output=True, text=True, timeout=INSTALL_TIMEOUT_S, check=False)

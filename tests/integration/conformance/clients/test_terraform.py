@@ -1,7 +1,6 @@
 """Terraform's AWS provider creates, compares, changes and destroys queues and topics. Skipped without the provider.
 
-The provider repeats its calls until changes have spread. That takes minutes, mostly spent asleep. So these tests have
-their own marker and their own target in the Makefile.
+The provider repeats its calls until changes have spread. That takes minutes, mostly spent asleep.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from tests.integration.conformance.conftest import Bench, TopicBench, refusal
 
 from .conftest import HERE, Clients, run
 
-pytestmark = [pytest.mark.terraform, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 PLUGINS = ("/opt/tf-plugins", "/usr/share/terraform/plugins", "/usr/local/share/terraform/plugins")
 PROVIDER = "registry.terraform.io/hashicorp/aws"
