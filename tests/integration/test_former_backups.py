@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import shutil
+import tempfile
 from contextlib import closing
 from pathlib import Path
 
@@ -19,9 +21,9 @@ from tests.integration.test_upgrade import Release, bodies, receive
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, needs_history]
-each_release = pytest.mark.parametrize(
-    "former", [one for one in releases.with_commits() if one.cluster_version > 1], ids=lambda one: one.version
-)
+REPORTS = Path(__file__).with_name("recorded_reports")
+RELEASES = [one for one in releases.with_commits() if one.cluster_version > 1]
+each_release = pytest.mark.parametrize("former", RELEASES, ids=lambda one: one.version)
 
 
 def send(cluster: LocalCluster, body: str) -> None:
@@ -56,7 +58,7 @@ def test_backups_go_both_ways_until_the_upgrade_is_finished(former: releases.Rel
 
 
 def drill(former: releases.Release, path: Path, recovery_s: int, pause_s: float, statuses: tuple[int, ...]) -> Path:
-    """The folder of its report."""
+    """Returns the folder of its report."""
     (scenario := path / "test.toml").write_text(
         f'title = "Test"\npromises = {{recovery_s = {recovery_s}, return_s = 600}}\n'
         f"load = {{calm_s = 1, pause_s = {pause_s}}}\nlimits.outage_s = 90\n"
@@ -70,12 +72,11 @@ def drill(former: releases.Release, path: Path, recovery_s: int, pause_s: float,
     return folder
 
 
-@pytest.mark.timeout(600)
 @each_release
 def test_a_release_s_report_is_read_as_it_was_written(former: releases.Release, tmp_path: Path) -> None:
-    """With any verdict: that of so short a drill depends on the machine's speed."""
-    folder = drill(former, tmp_path, recovery_s=1, pause_s=0.5, statuses=(0, 1, 3))
-    written, found = json.loads((folder / "report.json").read_bytes()), verify(folder)
+    """``python -m tests.integration.test_former_backups`` records the report of a new release, with any verdict."""
+    shutil.unpack_archive(REPORTS / f"{former.version}.tar.xz", tmp_path)
+    written, found = json.loads((tmp_path / "report.json").read_bytes()), verify(tmp_path)
     assert (found.report.verdict, found.unsigned) == (written["verdict"], [])
     assert [check.result for check in found.report.checks] == [check["result"] for check in written["checks"]] != []
 
@@ -86,3 +87,10 @@ def test_a_release_s_report_is_read_as_it_was_written(former: releases.Release, 
 def test_the_report_of_a_release_s_drill_is_verified(former: releases.Release, tmp_path: Path) -> None:
     folder = drill(former, tmp_path, recovery_s=60, pause_s=3, statuses=(0,))
     assert {check.result for check in verify(folder).report.checks} == {"kept"}
+
+
+if __name__ == "__main__":
+    for new in (one for one in RELEASES if not (REPORTS / f"{one.version}.tar.xz").exists()):
+        with tempfile.TemporaryDirectory() as temporary:
+            report = drill(new, Path(temporary), recovery_s=1, pause_s=0.5, statuses=(0, 1, 3))
+            shutil.make_archive(str(REPORTS / new.version), "xztar", report)

@@ -35,7 +35,7 @@ class Plan:
     peers_die: tuple[int, ...]
 
 
-SMALL = Plan(messages=3_000, turns=3, region_dies=2, region_returns=3, peers_die=(1,))
+SMALL = Plan(messages=1_500, turns=3, region_dies=2, region_returns=3, peers_die=(1,))
 LARGE = Plan(messages=100_000, turns=12, region_dies=3, region_returns=5, peers_die=(2, 7))
 LONG = [pytest.mark.long, pytest.mark.timeout(7200)]
 

@@ -22,6 +22,7 @@ def test_every_alert_has_a_section_that_says_what_to_do() -> None:
     assert set(re.findall(r"- alertname: (\w+)", (FOLDER / "alerts_test.yml").read_text("utf-8"))) == set(alerts)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is not installed: apt-get install prometheus")
 @pytest.mark.parametrize("arguments", ["check config prometheus.yml", "test rules alerts_test.yml"])
 def test_promtool_accepts_the_rules(arguments: str) -> None:

@@ -28,7 +28,6 @@ ENVIRONMENT = {
     "AWS_DEFAULT_REGION": "us-east-1",
     "AWS_EC2_METADATA_DISABLED": "true",
     "AWS_PAGER": "",
-    "PYTHONDONTWRITEBYTECODE": "1",
     "PYTHONUNBUFFERED": "1",
 }
 
@@ -54,7 +53,7 @@ class Clients:
             requirements.read_bytes() + sys.version.encode(),
             lambda target: [
                 *(sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check"),
-                *("--target", str(target), "--requirement", str(requirements)),
+                *("--no-compile", "--target", str(target), "--requirement", str(requirements)),
             ],
         )
         return [sys.executable, "-S", "-s"], self.environment({"PYTHONPATH": str(folder)})

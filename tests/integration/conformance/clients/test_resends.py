@@ -18,7 +18,7 @@ from tests.integration.conformance.lost_answers import Resends, losing_first_cop
 from .conftest import HERE, Clients, run
 
 SOURCES = HERE / "resends"
-CPP_SDK = HERE.parents[2] / ".aws-sdk-cpp"
+CPP_SDK = HERE.parents[3] / ".aws-sdk-cpp"
 GO_PATH = Path("/usr/share/gocode")
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
