@@ -112,19 +112,21 @@ COVERED = COVERAGE_FILE=build/coverage/$@-$(firstword $(MARKED)) $(BIN)/pytest -
 PART = $(if $(COVERAGE),$(COVERED),$(BIN)/pytest) -m "$(MARKED)" -rsfE --durations=8 $(1) $(ARGS) $(if $(ARGS),|| [ $$? = 5 ])
 
 test: $(READY) postgresql ## all tests without a marker, in three parts: the next three targets
-	@sh tools/beside.sh '$(MAKE) test-virtual-time' '$(MAKE) --keep-going test-real-time test-drills'
+	@sh tools/beside.sh '$(MAKE) test-virtual-time' '$(MAKE) --keep-going test-untimed test-timed'
 
 # No delay can change these results, so they get the CPU time that the other parts leave, and may wait long for it.
 VIRTUAL_TIME := tests/simulation tests/unit/distribution_manager/core tests/unit/shadow_nodes/core
 test-virtual-time: $(READY) ## the simulation, and the unit tests of the cores
 	$(call PART,-n 2 --dist worksteal --timeout 1800 $(VIRTUAL_TIME))
 
-# These tests mostly wait for processes, disks and timers. The longest files come first.
-test-real-time: $(READY) postgresql ## the other tests, except for drills; installs SQS clients into .pytest_cache
-	$(call PART,-n 4 --dist loadfile --no-loadscope-reorder $(addprefix --ignore ,$(VIRTUAL_TIME) tests/drills))
+# These tests assert latencies, or that a cluster looks healthy, and so run one at a time.
+TIMED := $(addprefix tests/drills/test_,distances.py doctor.py promotion.py workers.py)
+test-timed: $(READY) ## the tests that depend on timing
+	$(call PART,$(TIMED))
 
-test-drills: $(READY) ## failures under load; they depend on timing, and so run one at a time
-	$(call PART,tests/drills)
+# These tests often wait for processes, disks and timers. Their folders' order puts the longest files first.
+test-untimed: $(READY) postgresql ## all other tests; installs SQS clients into .pytest_cache
+	$(call PART,-n 4 --dist loadfile --no-loadscope-reorder $(addprefix --ignore ,$(VIRTUAL_TIME) $(TIMED)))
 
 test-slow: $(READY) postgresql brokers ## the same three parts, for the tests marked "slow"
 	@$(INSTALL) pgbouncer prometheus

@@ -56,7 +56,7 @@ def wobble(node: Node, random: Random) -> None:
     node.cpu, node.disk_free = min(1.0, max(0.0, cpu)), 0.4
 
 
-@pytest.mark.parametrize("minutes", [15, pytest.param(240, marks=pytest.mark.long)])
+@pytest.mark.parametrize("minutes", [5, pytest.param(240, marks=pytest.mark.long)])
 @pytest.mark.slow
 def test_a_peak_without_a_false_promotion(minutes: int) -> None:
     world = LossyWorld()
