@@ -18,7 +18,9 @@ POLL_S = 0.05
 CACHES_S = 60.0
 
 
-def wait_for[T](holds: Callable[[], T], within_s: float, what: str = "what was waited for", *, poll_s: float = POLL_S) -> T:
+def wait_for[T](
+    holds: Callable[[], T], within_s: float, what: str = "what was waited for", *, poll_s: float = POLL_S
+) -> T:
     """Asks other processes until the answer is true, and returns it; in vain, it fails the test."""
     deadline_s = time.monotonic() + within_s
     while not (found := holds()):

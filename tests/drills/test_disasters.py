@@ -43,7 +43,10 @@ def site(tmp_path: Path) -> Iterator[Site]:
 def wait_for_plan(site: Site, command: str = PLAN) -> str:
     """The options that the first final plan tells the operator to add."""
     return wait_for(
-        lambda: site.attempt(command)[1].partition("To proceed, rerun it with:")[2], WAIT_S, "a plan", poll_s=ASK_AGAIN_S
+        lambda: site.attempt(command)[1].partition("To proceed, rerun it with:")[2],
+        WAIT_S,
+        "a plan",
+        poll_s=ASK_AGAIN_S,
     ).strip()
 
 
@@ -115,7 +118,12 @@ class Shop:
         first, export, send_again, wipe = PAGE["A lost region returns"]
         machines = [first, "OLD=q2.example.org NODE=node-paris\n"]
         for names in machines:
-            wait_for(lambda names=names: self.site.attempt(names + export)[0] == 0, WAIT_S, "the node is back", poll_s=ASK_AGAIN_S)
+            wait_for(
+                lambda names=names: self.site.attempt(names + export)[0] == 0,
+                WAIT_S,
+                "the node is back",
+                poll_s=ASK_AGAIN_S,
+            )
         assert [ledger.drain(self.sqs) for ledger in self.ledgers] == [set(), set()]
         *unsent, summary = self.site.attempt(f"{send_again.strip()} 2>&1")[1].splitlines()
         assert summary.endswith(f"not sent: {len(unsent)}")

@@ -6,7 +6,6 @@ import json
 import re
 import subprocess
 import sys
-import time
 
 import pytest
 
@@ -296,14 +295,16 @@ def test_a_range_before_the_horizon_fails_and_names_the_time(sqs, you):
 
 @pytest.mark.slow
 def test_a_body_stays_for_the_period_after_its_deletion(sqs, you):
-    queue = Queue(sqs, HistorySeconds=8)
+    queue = Queue(sqs, HistorySeconds=8, VisibilityTimeout=600)
+    queue.send("waited long")
+    (held,) = queue.wait_for(1)
     queue.send("early")
     consume(queue, 1)
-    queue.send("waited long")
-    time.sleep(16)
+    assert "early" in you.run("log", queue.name, "--bodies")[1]
+    wait_for(lambda: "early" not in you.run("log", queue.name, "--bodies")[1], 60, poll_s=1)
     since = moment()
-    consume(queue, 1)
-    assert "early" not in you.run("log", queue.name, "--bodies")[1] + you.run("trace", "earl", "--queue", queue.name)[1]
+    queue.delete(held)
+    assert "early" not in you.run("trace", "earl", "--queue", queue.name)[1]
     assert you.result("undo", queue.name, "--since", since)["messages"] == 1
     assert bodies(consume(queue, 1)) == ["waited long"]
 
