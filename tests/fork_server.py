@@ -3,9 +3,10 @@
 Imports take nine tenths of the five CPU seconds that a cluster needs to start. A forked member is still a real process,
 with its own session, environment, log and exit status, and it dies with the test process.
 
-Model: each member's name has a server of its own, so the members of a cluster differ in their hash seeds. For each
-request, the server forks a keeper. The keeper forks the member, and reports its pid and later its exit status.
-Limit: /proc shows the server's command line. Other commands, and detached clusters, start in the normal way.
+Model: each program has three servers, which take turns, so the members of a cluster differ in their hash seeds. For
+each request, the server forks a keeper. The keeper forks the member, and reports its pid and later its exit status.
+Limits: /proc shows the server's command line, and a member skips the interpreter's teardown.
+Other commands, and detached clusters, start in the normal way.
 """
 
 import ctypes
@@ -21,6 +22,7 @@ import sys
 from collections.abc import Sequence
 from contextlib import ExitStack, closing, suppress
 from importlib import import_module
+from itertools import cycle
 from pathlib import Path
 
 from shadowq.settings import PREFIX
@@ -60,7 +62,8 @@ class Forked:
 class ForkServers(ExitStack):
     def __init__(self) -> None:
         super().__init__()
-        self._servers: dict[tuple[str, ...], socket.socket] = {}
+        self._servers: dict[tuple[object, ...], socket.socket] = {}
+        self._turns = {program: cycle(range(3)) for program in IMPORTS}
 
     def spawn(self, command: Sequence[str], log: Path, *, die_with_parent: bool) -> subprocess.Popen[bytes] | Forked:
         """Takes the place of ``processes.spawn``."""
@@ -71,12 +74,13 @@ class ForkServers(ExitStack):
                 request = json.dumps([arguments, variables, str(Path.cwd()), int(umask, 8)]).encode()
                 ours, keepers = socket.socketpair(type=socket.SOCK_SEQPACKET)
                 with keepers, log.open("ab") as file:
-                    socket.send_fds(self._server(program, log.stem), [request], [keepers.fileno(), file.fileno()])
+                    socket.send_fds(self._server(program), [request], [keepers.fileno(), file.fileno()])
                 return Forked(self.enter_context(ours))
         return processes.spawn(command, log, die_with_parent=die_with_parent)
 
-    def _server(self, program: str, member: str) -> socket.socket:
-        key = program, member, *sorted(f"{name}={text}" for name, text in os.environ.items() if name.startswith(EARLY))
+    def _server(self, program: str) -> socket.socket:
+        early = sorted(variable for variable in os.environ.items() if variable[0].startswith(EARLY))
+        key = program, next(self._turns[program]), *early
         if key not in self._servers:
             ours, servers = socket.socketpair(type=socket.SOCK_SEQPACKET)
             with servers:
@@ -136,4 +140,8 @@ if __name__ == "__main__":
     gc.collect()
     gc.freeze()
     sys.argv[1:] = _serve()
-    runpy.run_module(name, run_name="__main__", alter_sys=True)
+    try:
+        runpy.run_module(name, run_name="__main__", alter_sys=True)
+    except SystemExit as end:
+        sys.stdout.flush()
+        os._exit(end.code)

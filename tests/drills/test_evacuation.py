@@ -52,6 +52,7 @@ class ReplicaWatch:
             self.looks += 1
 
 
+@pytest.mark.slow
 def test_a_region_is_replaced_by_another_under_load(tmp_path: Path) -> None:
     with LocalCluster(tmp_path / "data", regions=REGIONS, port=0) as cluster:
         client = make_client(cluster.endpoints[LEAVING])

@@ -111,6 +111,7 @@ def test_purging_or_deleting_a_full_queue_makes_room(disks: dict[str, Path], tmp
         client.close()
 
 
+@pytest.mark.slow
 def test_a_full_queue_still_serves_receives_and_deletes(
     disks: dict[str, Path], tmp_path: Path, databases: Databases | None
 ) -> None:

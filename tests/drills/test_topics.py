@@ -239,7 +239,7 @@ def ten_subscribers(drill: Drill, topic: str, name: str) -> list[Queue]:
 @pytest.mark.parametrize(
     ("name", "outages"),
     [
-        ("once", 1),
+        pytest.param("once", 1, marks=pytest.mark.slow),
         pytest.param("thrice", 3, marks=pytest.mark.long),
         pytest.param("thrice.fifo", 3, marks=pytest.mark.long),
     ],

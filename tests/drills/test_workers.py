@@ -72,7 +72,8 @@ def strike(cluster: LocalCluster, crew: Crew, blow: str, at: int, until: int) ->
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
-    ("tasks", "workers", "heartbeat_s"), [(400, 3, 2), pytest.param(10_000, 20, 5, marks=pytest.mark.long)]
+    ("tasks", "workers", "heartbeat_s"),
+    [pytest.param(400, 3, 2, marks=pytest.mark.slow), pytest.param(10_000, 20, 5, marks=pytest.mark.long)],
 )
 async def test_each_task_is_done_once(cluster: LocalCluster, tasks: int, workers: int, heartbeat_s: float) -> None:
     chance, crew = random.Random(tasks), Crew(cluster, heartbeat_s)

@@ -209,6 +209,7 @@ class Node:
         raise AssertionError(f"ended without saying {text!r}")
 
 
+@pytest.mark.slow
 def test_a_node_joins_by_name_and_moves(tmp_path: Path, dns: DnsThread) -> None:
     """The node finds managers by an SRV record. Managers find the node by its advertised name, also after it moves."""
     commands = Commands(["--dns-server", dns.address])

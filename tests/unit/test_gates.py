@@ -55,8 +55,7 @@ def selected(suite: dict[str, list[str]], targets: str) -> Iterator[str]:
 
 
 def targets_of_ci() -> str:
-    (targets,) = re.findall(r"for target in (.+); do", (ROOT / ".ci/run").read_text())
-    return targets
+    return " ".join(re.findall(r"make (test[\w-]*)", (ROOT / ".ci/run").read_text()))
 
 
 def test_every_promise_has_a_gate() -> None:

@@ -222,9 +222,11 @@ def by_protocol(request: pytest.FixtureRequest) -> dict[str, Bench]:
     return request.getfixturevalue("dev_benches" if request.param == "dev" else "benches")
 
 
-@pytest.fixture(params=PROTOCOLS)
-def bench(by_protocol: dict[str, Bench], request: pytest.FixtureRequest) -> Bench:
-    return by_protocol[request.param]
+@pytest.fixture(params=["json-cluster", *(pytest.param(f"{one}-dev", marks=pytest.mark.slow) for one in PROTOCOLS)])
+def bench(request: pytest.FixtureRequest) -> Bench:
+    """Both servers share the code of the protocols, and a call is decoded before it is forwarded."""
+    protocol, server = request.param.split("-")
+    return request.getfixturevalue("dev_benches" if server == "dev" else "benches")[protocol]
 
 
 @pytest.fixture

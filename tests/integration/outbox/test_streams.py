@@ -130,6 +130,7 @@ def test_a_batch_closes_although_another_relay_has_sent_it_again_meanwhile(db, s
 
 
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.slow
 def test_relays_that_die_at_any_statement_keep_each_group_in_order(db, server, seed):
     chance, expected = random.Random(seed), {group: [] for group in "abcdef"}
     server.create("q.fifo", MaximumMessageSize="1024", **sharded(3))

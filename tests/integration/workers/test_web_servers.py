@@ -64,6 +64,7 @@ def run(code):
         (UVICORN, [], 30),
     ],
 )
+@pytest.mark.slow
 def test_requests_wait_for_their_results_side_by_side(shadowq, monkeypatch, command, variables, at_once):
     """No task runs until all are stored, so a request that blocked the others would wait in vain."""
     for name in variables:

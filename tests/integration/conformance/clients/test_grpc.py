@@ -10,6 +10,7 @@ from tests.integration.conformance.clients.conftest import HERE, Clients, run
 from tests.integration.workers.guarded import ADMIN, guarded_cluster
 
 
+@pytest.mark.slow
 def test_the_javascript_worker(clients: Clients, tmp_path_factory: pytest.TempPathFactory) -> None:
     folder = clients.javascript()
     for path in ("docs/examples/grpc/worker.mjs", "shadowq/v1/tasks.proto"):

@@ -155,6 +155,7 @@ def test_a_role_is_limited_to_its_topics_and_actions(cluster: LocalCluster, issu
         assert refusal(sns.publish, TopicArn=topic, Message="by a role for queues") == "AuthorizationError"
 
 
+@pytest.mark.slow
 def test_sdks_go_on_through_a_renewal_and_the_loss_of_a_region_and_the_issuer(
     cluster: LocalCluster, issuer: LocalIssuer, clients: Clients, tmp_path: Path
 ) -> None:

@@ -29,7 +29,7 @@ from tests.unit.shadow_nodes.core.machine.undo_histories import WholeUndoHistori
 BEGINNING = (0, [(0, 0, ("configure", 2, 0, RETENTION_MS, True, False)), (0, 0, Upgrade(2))], 0, "")
 IDLE_ENTRIES_MAX = 20_000
 """Each task that waits behind a lease of twelve hours takes an entry in each retention period."""
-SEEDS = [range(40), pytest.param(range(40, 1_000), marks=pytest.mark.long)]
+SEEDS = [range(16), pytest.param(range(16, 1_000), marks=pytest.mark.long)]
 both_kinds = pytest.mark.parametrize("fifo", [False, True], ids=["standard", "fifo"])
 
 
