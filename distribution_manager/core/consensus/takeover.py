@@ -126,6 +126,8 @@ class Takeover:
         self._env = env
         self._absent_keys = [manager_key(unless_registered)] if unless_registered else []
         self._epoch_floor = 0
+        self._known_epoch = env.directory.epoch_and_owner(shard)[0]
+        """The newest epoch that this manager knew of when it decided on the takeover."""
         self._fence_asked_ms: dict[str, int] = {}
         """When each replica was first asked to promise the token, over its present link: no other brings an answer."""
         self._fenced_over: dict[str, NodeLink | None] = {}
@@ -344,11 +346,17 @@ class Takeover:
         ours = unchanged or record.owner == self._env.me
         self.record, self.revision, self._value = record, found.mod_revision, found.value
         is_check_outdated = self._check is not None and self._unconfirmed is not None and unchanged  # etcd was away
-        if not ours or is_check_outdated or self._would_lose_sends():
+        if not ours or is_check_outdated or self._has_later_owner() or self._would_lose_sends():
             self.step = Step.LOST
             self._env.wake(self.shard, self._env.now.monotonic_ms)
         elif not self._yields():
             self._begin_lock()
+
+    def _has_later_owner(self) -> bool:
+        """Return whether a running manager has got the shard since this takeover began. etcd may not name it yet."""
+        epoch, holder = self._env.directory.epoch_and_owner(self.shard)
+        is_later = epoch > max(self._known_epoch, self.record.epoch)
+        return is_later and is_running_rival(self._env, self.shard, self.record, holder)
 
     def _would_lose_sends(self) -> bool:
         """Return whether another lock would depose a working owner of an asynchronous queue.

@@ -141,6 +141,21 @@ def test_a_restarted_owner_whose_lock_ties_with_a_claim_does_not_leave_the_shard
     assert (answers, owners(world)) == ([DONE], ["m1"])
 
 
+def test_a_takeover_that_has_waited_for_etcd_spares_a_successor_that_serves_by_now():
+    world = busy()
+    without_etcd(world)
+    world.crash("m1")
+    late = world.managers["m3"]
+    late.step(late.core.ownership.take, SHARD)
+    assert world.ask(send("x"), manager="m2") == DONE
+    world.run(1_500)
+    assert world.ask(send("y"), manager="m3") == DONE
+    assert late.owners[SHARD].waits_for_etcd
+    world.loses = lambda source, target, message: {source, target} == {"m2", "etcd"}
+    keep_busy(world, 4_000, ["m2", "m3"])
+    assert (SHARD in late.owners, world.managers["m2"].core.ownership.losses) == (False, 0)
+
+
 def test_a_late_first_request_goes_to_the_first_successor_though_the_scan_has_met_the_shard():
     world = busy()
     world.delays["m2", "etcd"] = 4_000
