@@ -51,7 +51,7 @@ class HealthReports:
         return self._ownership.leader(shard) is not None and shard not in self._stalled
 
     def is_relayed(self, shard: ShardKey) -> bool:
-        """Return whether a third manager has just relayed the owner's answer. The owner's view may be unknown here."""
+        """Return whether an answer has just come from a manager that is not known here as the shard's owner."""
         return shard in self._router.forwarding.relayed_ms
 
     def own(self) -> View:

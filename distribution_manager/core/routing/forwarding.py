@@ -35,7 +35,7 @@ class Forwarding:
     ) -> None:
         self.detours = Detours(env.links)
         self.relayed_ms: dict[ShardKey, int] = {}
-        """When a third manager last brought an answer of the shard's owner, within NO_PROGRESS_MS."""
+        """When a manager that was not taken for the shard's owner last brought an answer, within NO_PROGRESS_MS."""
         self.shards_in_question: set[ShardKey] = set()
         """Their owners may have changed in this turn."""
         self.managers_in_question: set[str] = set()
@@ -150,7 +150,8 @@ class Forwarding:
                 self.found_no_way(request)
         elif message.owner == owner or (message.owner and message.verdict in (Verdict.RETRY, _DONE)):
             self._env.directory.hint(request.shard, message.epoch, message.owner)  # it serves before etcd names it
-        if message.verdict is _DONE and message.owner and message.owner.manager != request.forwarded_to:
+        is_direct = message.owner == owner and request.forwarded_to == owner.manager
+        if message.verdict is _DONE and message.owner and not is_direct:
             self.relayed_ms[request.shard] = self._env.now.monotonic_ms
         if message.verdict is not Verdict.DELEGATED:
             request.finish(message.verdict, message.result, message.summary)

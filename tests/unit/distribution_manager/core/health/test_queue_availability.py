@@ -94,6 +94,24 @@ def test_a_stuck_takeover_is_no_outage_while_a_later_owner_answers(managers: int
     assert first.core.judge().shard(SHARD).cause == cause_without_m2
 
 
+def test_a_stuck_takeover_is_no_outage_while_an_owner_of_the_same_epoch_answers(world: World) -> None:
+    """A restored etcd gives m2's epoch to m1 as well, and then fails. So no hint can name m2."""
+    first, second = world.managers["m1"], world.managers["m2"]
+    backup = world.etcd.backup()
+    second.step(second.core.ownership.take, SHARD)
+    world.run(1_000)
+    assert world.ask(Send([Content("deposes m1")]))[0] is Verdict.DONE
+    second.etcd.watch.interrupted = True
+    world.etcd.restore(backup)
+    world.loses = lambda source, target, message: target == "etcd" and world.record.epoch > 1
+    world.run(1_500)
+    for _ in range(6):
+        assert world.ask(Send([Content("relayed")]))[0] is Verdict.DONE
+        world.run(500)
+    assert first.owners[SHARD].waits_for_etcd
+    assert first.core.judge().shard(SHARD).state == "unknown"
+
+
 def test_quarantined_replicas_do_not_count(world: World) -> None:
     for name, cause in (("c", ""), ("b", "quarantined")):
         core = world.nodes[name].core
