@@ -34,6 +34,10 @@ class EtcdFront(EtcdClient):
         cuts = self.world.network._cuts
         return (self.process.name, ETCD) in cuts or (ETCD, self.process.name) in cuts
 
+    def is_lossy(self) -> bool:
+        """Whether the network loses packets of this manager's calls. It carries them only if etcd has members."""
+        return False
+
     def _delay_us(self) -> float:
         return self.world.random.uniform(0.5, 2.0) * self.world.plan.etcd_us * self.world.etcd_factor
 

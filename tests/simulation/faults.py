@@ -17,6 +17,7 @@ from distribution_manager.core.etcd.records import (
     ShardRecord,
     encode_record,
     node_drain_key,
+    queue_id_of,
     region_drain_key,
 )
 from distribution_manager.core.etcd.transactions import Put, Remove, Transaction
@@ -24,7 +25,7 @@ from distribution_manager.core.quorum import quorum
 from shadow_nodes.core.integrity.scrub import Scrub
 from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
 from tests.simulation.cluster.loop import MS, SECOND
-from tests.simulation.history import ETCD
+from tests.simulation.history import ETCD, Delay
 from tests.simulation.manager_process import ManagerProcess
 from tests.simulation.node_process import NodeProcess
 from tests.simulation.outages.faults import OutageFaults
@@ -510,10 +511,12 @@ class Faults(OutageFaults, ShardFaults):
 
         def undo() -> None:
             if process.paused and process.life_number == life_number:
-                lost_ms = (self.world.loop.now_us - began_us) // MS
+                now_us = self.world.loop.now_us
+                lost_ms = (now_us - began_us) // MS
                 process.clock.boot_ms -= lost_ms
                 process.clock.stood_ms += lost_ms
-                self.world.history.lost_ms += lost_ms
+                shards = process.core.replicas if isinstance(process, NodeProcess) else process.owners
+                self.world.history.clock_stops += [Delay(began_us, now_us, queue_id_of(shard)) for shard in shards]
             resume()
 
         return undo

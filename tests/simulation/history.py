@@ -104,6 +104,10 @@ class Takeover(msgspec.Struct, frozen=True):
     """The former owner is missing from etcd's registry."""
     nodes: tuple[str, ...] = ()
     """The shard's replicas."""
+    follows_primary: bool = False
+    """The shard's primary may move by itself in this run, and the shard goes from another region to the primary's."""
+    spreads: bool = False
+    """Its queue has several shards, and the shard stays in its region."""
 
 
 class Disturbance(msgspec.Struct):
@@ -125,10 +129,16 @@ class Lapse(msgspec.Struct, frozen=True):
     node: str
 
 
-class History(msgspec.Struct):
-    """``lost_ms``: how long monotonic clocks have stood still, in all: timeouts may last that much longer.
+class Delay(msgspec.Struct, frozen=True, order=True):
+    """From when to when a shard of this queue may have lost time."""
 
-    ``skew_ms``: the greatest difference between clocks in this run. ``window_ms``: the deduplication window.
+    began_us: int
+    ended_us: int
+    queue: str
+
+
+class History(msgspec.Struct):
+    """``skew_ms``: the greatest difference between clocks in this run. ``window_ms``: the deduplication window.
 
     ``drained``: whether the queues were read to their end. Then an unseen message is a lost message.
     ``may_fall_short``: a receive may miss messages, because many others expire or become dead letters at once.
@@ -137,12 +147,13 @@ class History(msgspec.Struct):
     ops: list[Op] = []
     queues: list[QueueFacts] = []
     skew_ms: int = 0
-    lost_ms: int = 0
     window_ms: int = 300_000
     drained: bool = False
     may_fall_short: bool = False
-    hold_ups: list[tuple[int, int]] = []
-    """From when to when messages for a node have waited. Then periods may last longer: see checkers/common.py."""
+    hold_ups: list[Delay] = []
+    """A queue's messages for a node have waited. Then its periods may last longer: see checkers/common.py."""
+    clock_stops: list[Delay] = []
+    """The monotonic clock of a queue's owner or replica has stood still."""
     clock_steps: list[tuple[int, int]] = []
     """When all wall clocks were set, and by how many milliseconds."""
     after_restarts: list[tuple[int, str, int]] = []
@@ -162,8 +173,6 @@ class History(msgspec.Struct):
     lapses: list[Lapse] = []
     calm: bool = False
     """Faults come one at a time, and each hits one process."""
-    moves_unasked: bool = False
-    """Within a run the cluster may move owners by itself: for load, for clients, or to spread a queue's shards."""
 
     def facts(self, queue: str) -> QueueFacts:
         return next(item for item in self.queues if item.queue == queue)

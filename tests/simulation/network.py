@@ -10,13 +10,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Protocol
 
+from distribution_manager.core.etcd.records import queue_id_of
 from distribution_manager.core.manager_messages import decode_manager_frame, encode_manager_frame
-from shadowq.protocol.node_messages import decode_to_manager, decode_to_node, encode_frame
+from shadowq.protocol.node_messages import Append, Claim, Fence, decode_to_manager, decode_to_node, encode_frame
 from tests.simulation.cluster.connection import FIN, Connection
 from tests.simulation.cluster.loop import MS, SECOND
 from tests.simulation.cluster.node import Node
 from tests.simulation.cluster.process import Process
-from tests.simulation.history import Lapse
+from tests.simulation.history import Delay, Lapse
 
 if TYPE_CHECKING:
     from tests.simulation.chance import Chance
@@ -52,6 +53,7 @@ class Pipe:
         "connection",
         "held_since_us",
         "last_us",
+        "lost_until_us",
         "next",
         "sent",
         "source",
@@ -63,6 +65,8 @@ class Pipe:
         self.source = source
         self.target = target
         self.last_us = 0
+        self.lost_until_us = 0
+        """When the retransmission of the last lost packet arrives."""
         self.sent = 0
         self.next = 0
         self.arrived: dict[int, Any] = {}
@@ -75,18 +79,29 @@ class Pipe:
         network = self.connection.network
         now_us = network.world.loop.now_us
         sent_us = network.limited_us(self, payload) if network.limits else network.world.transmitted_us(self, payload)
-        due_us = sent_us + network.delay_us(self.source, self.target)
+        due_us, lost_us = sent_us + network.delay_us(self.source, self.target), 0
         if network.loss and due_us >= self.last_us:  # otherwise it travels with the retransmission of an earlier one
             lost_us = network.lost_us(self.source, self.target)
-            if lost_us and isinstance(self.target, Node):
-                network.hold_ups.append((due_us, due_us + lost_us))
-            due_us += lost_us
+        if lost_us:
+            self.lost_until_us = due_us + lost_us
+        if due_us < self.lost_until_us:
+            self._note_hold_up(payload, due_us, self.lost_until_us)
+        due_us += lost_us
         self.last_us = max(self.last_us, due_us)
         usual_us = network.world.plan.latency_us[self.source.region][self.target.region]
         if due_us - now_us > usual_us + LATE_US and isinstance(self.connection.listener, Node):
             network.lapses.append(Lapse(now_us, due_us, self.connection.dialler.name, self.connection.listener.name))
         network.world.loop.later(self.last_us - now_us, self._arrive, self.sent, payload)
         self.sent += 1
+
+    def _note_hold_up(self, payload: Any, began_us: int, ended_us: int) -> None:
+        """A shard can lose time only by the messages that tell a replica its time, or ask for it."""
+        if isinstance(self.target, Node) and payload is not FIN:
+            messages = decode_to_node(payload) if isinstance(payload, bytes) else payload
+            queues = dict.fromkeys(
+                queue_id_of(one.shard) for one in messages if isinstance(one, Append | Fence | Claim)
+            )
+            self.connection.network.hold_ups += [Delay(began_us, ended_us, queue) for queue in queues]
 
     def _stuck(self) -> bool:
         is_blocked = self.blocked_from is not None and self.next >= self.blocked_from
@@ -119,9 +134,8 @@ class Pipe:
 
     def _recover(self) -> None:
         if self.held_since_us is not None and not self._stuck():
-            network = self.connection.network
-            if isinstance(self.target, Node) and not self.connection.broken:
-                network.hold_ups.append((self.held_since_us, network.world.loop.now_us))
+            for payload in () if self.connection.broken else self.arrived.values():
+                self._note_hold_up(payload, self.held_since_us, self.connection.network.world.loop.now_us)
             self.held_since_us = None
             self._hand_over()
 
@@ -195,8 +209,8 @@ class Network:
         self.limits: dict[tuple[str, tuple[str, str]], int] = {}
         """The amounts of "mtu", "thin" and "firewall" (gray/matrix.py), by kind and way. They need ``Plan.codec``."""
         self._free_us: dict[tuple[str, str], int] = {}
-        self.hold_ups: list[tuple[int, int]] = []
-        """From when to when messages for a node have waited in a connection, or in the node: see late_appends.py."""
+        self.hold_ups: list[Delay] = []
+        """A queue's messages for a node have waited in a connection, or in the node: see late_appends.py."""
         self.lapses: list[Lapse] = []
         self._cuts: dict[tuple[str, str], int] = {}
         self._number = 0

@@ -13,7 +13,14 @@ from collections import Counter
 from typing import TYPE_CHECKING, NamedTuple
 
 from distribution_manager.core.consensus.takeover import EPOCHS_SKIPPED
-from distribution_manager.core.etcd.records import ManagerProcess, ShardRecord, decode_record, manager_key
+from distribution_manager.core.etcd.records import (
+    ManagerProcess,
+    ShardRecord,
+    decode_record,
+    manager_key,
+    queue_id_of,
+    shard_record_key,
+)
 from distribution_manager.core.etcd.transactions import Put, Transaction
 from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS
 from shadowq.protocol.node_messages import Token
@@ -113,8 +120,8 @@ class Owners:
         assert holder.process is not None
         manager = world.managers[holder.process.manager]
         serves = manager.alive and not manager.paused and manager.core.ownership.leader(shard) is not None
-        troubled = world.etcd_loss or world.etcd_factor > 1 or world.network.loss or world.cluster.slips
-        reaches = world.cluster.available and not troubled and not manager.etcd.cut()
+        is_troubled = world.etcd_loss or world.etcd_factor > 1 or shard_record_key(shard) in world.cluster.slips
+        reaches = world.cluster.available and not is_troubled and not manager.etcd.cut() and not manager.etcd.is_lossy()
         return serves and reaches and manager.core.env.me == holder.process
 
     def _look(self) -> None:
@@ -152,7 +159,11 @@ class Owners:
         retries = unused and (before.token in self._unanswered or outbid)
         nodes = tuple(record.nodes) if (record := world.records().get(shard)) else ()
         facts = runs, offered, doubted, skips, retries, manager_key(former.name) not in world.cluster._items, nodes
-        takeover = Takeover(world.loop.now_us, shard, holder.process.manager, former.name, *facts)
+        stays = (region := world.managers[holder.process.manager].region) == former.region
+        joins_primary = record is not None and world.nodes[record.primary].region == region and not stays
+        queue = world.metadata().get(queue_id_of(shard))
+        moves = world.plan.quick_promotion and joins_primary, stays and queue is not None and queue.shards > 1
+        takeover = Takeover(world.loop.now_us, shard, holder.process.manager, former.name, *facts, *moves)
         world.history.takeovers.append(takeover)
         if world.patience and not offered:
             world.patience.taken(shard, takeover.manager, former.name)

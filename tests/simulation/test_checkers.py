@@ -6,7 +6,7 @@ import pytest
 
 from tests.simulation.checkers import verdict
 from tests.simulation.checkers.common import stepped_ms
-from tests.simulation.history import GotMessage
+from tests.simulation.history import Delay, GotMessage
 from tests.simulation.story import D, F, S, Story
 
 
@@ -294,9 +294,25 @@ def test_after_the_window_a_send_creates_a_new_message() -> None:
 def test_a_window_lasts_longer_only_by_the_time_that_messages_for_nodes_have_waited(
     hold_ups_ms: list[tuple[int, int]], found: list[str]
 ) -> None:
-    story = Story(window_ms=1_000, hold_ups=[(began * 1_000, ended * 1_000) for began, ended in hold_ups_ms])
+    story = Story(window_ms=1_000, hold_ups=[Delay(began * 1_000, ended * 1_000, F) for began, ended in hold_ups_ms])
     story.send(F, "a", 1, at=(0, 100), dedup="x")
     story.send(F, "a2", 1, at=(2_400, 2_500), dedup="x", message_id=(1, 1, 0))
+    story.receive(F, ("a", 1, 1, 1))
+    story.delete(F, 1, 1)
+    assert story.found() == found
+
+
+@pytest.mark.parametrize("kind", ["hold_ups", "clock_stops"])
+@pytest.mark.parametrize(
+    ("queue", "began_ms", "found"),
+    [(F, 2_200, []), (S, 2_200, ["deduplication"]), (F, 0, ["deduplication"]), (F, 4_600, ["deduplication"])],
+)
+def test_a_window_lasts_longer_only_by_what_its_own_queue_has_lost_meanwhile(
+    kind: str, queue: str, began_ms: int, found: list[str]
+) -> None:
+    story = Story(window_ms=1_000, **{kind: [Delay(began_ms * 1_000, (began_ms + 1_500) * 1_000, queue)]})
+    story.send(F, "a", 1, at=(2_000, 2_100), dedup="x")
+    story.send(F, "a2", 1, at=(4_400, 4_500), dedup="x", message_id=(1, 1, 0))
     story.receive(F, ("a", 1, 1, 1))
     story.delete(F, 1, 1)
     assert story.found() == found

@@ -83,7 +83,14 @@ def test_a_handoff_needs_an_offer_and_the_offer_a_reason() -> None:
     assert not found([taken(10_100, offered=True)], drain)
     assert "without a reason" in found([taken(10_100)], drain)
     assert "without a reason" in found([taken(30_000, offered=True)], drain)
-    assert not found([taken(30_000, offered=True)], moves_unasked=True)
+
+
+@pytest.mark.parametrize("move", ["follows_primary", "spreads"])
+def test_an_automatic_move_is_a_reason_only_for_the_shard_that_was_offered(move: str) -> None:
+    moved = taken(30_000, offered=True, **{move: True})
+    assert not found([moved])
+    assert "without a reason" in found([taken(30_000, **{move: True})])
+    assert "without a reason" in found([moved, taken(30_000, shard="q/1", offered=True)])
 
 
 def test_a_refused_time_is_a_reason_only_for_the_owner_to_begin_again() -> None:

@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from copy import copy
 from functools import partial
+from itertools import permutations
 from typing import TYPE_CHECKING, Any, ClassVar
 
 import msgspec
@@ -96,6 +97,7 @@ from shadowq.protocol.node_messages import (
     ToManager,
     Unsettled,
 )
+from tests.simulation.history import Delay
 from tests.simulation.late_appends import unwitnessed_pauses
 from tests.simulation.shards import sizes
 from tests.simulation.tasks.evidence import Applied
@@ -574,17 +576,19 @@ class WatchedLeader(leader_module.Leader):
         if Watch.current is not None:
             world = Watch.current.world
             waited = {node.name: node.waited[self.shard] for node in world.node_list if self.shard in node.waited}
-            world.network.hold_ups += unwitnessed_pauses(takeover.fenced, waited)
+            lost = unwitnessed_pauses(takeover.fenced, waited) + _own_steps_back(world, takeover)
             answers = takeover.fenced.values()
             last = max(one.last for one in answers)
             witnesses = sum(one.last == last and one.leeway_ms is not None for one in answers)
             if last.seq and 2 * sum(one.leeway_ms is None for one in answers) >= len(answers):
                 world.history.after_restarts.append((world.loop.now_us, queue_id_of(self.shard), witnesses))
-            world.network.hold_ups += _own_steps_back(world, takeover)
-            if world.network.slow:  # a clock is read only as exactly as its link's round trip allows
+            links = {way for node in takeover.fenced for way in permutations((self._env.me.manager, node))}
+            if slow := [factor for way, factor in world.network.slow.items() if way in links]:
+                # A clock is read only as exactly as its link's round trip allows.
                 blur_ms = min((most - least for least, most in takeover.time._witnesses()), default=0)
-                trip_us = 2 * max(world.network.slow.values()) * _longest_latency_us(world)
-                world.network.hold_ups.append((world.loop.now_us - min(blur_ms * 1_000, trip_us), world.loop.now_us))
+                trip_us = 2 * max(slow) * _longest_latency_us(world)
+                lost.append((world.loop.now_us - min(blur_ms * 1_000, trip_us), world.loop.now_us))
+            world.network.hold_ups += [Delay(*span, queue_id_of(self.shard)) for span in lost]
         super().open(takeover, *others)
 
     def receive(self, node: str, message: Any) -> None:

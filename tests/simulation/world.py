@@ -117,7 +117,6 @@ class World(Chance):
         self.history.may_fall_short |= plan.tasks is not None
         self.history.sharded = plan.shards
         self.history.calm = plan.promises_success
-        self.history.moves_unasked = plan.quick_promotion or plan.shards or len(plan.nodes) > len(plan.regions)
         self.owners = Owners(self)
         self.claims = Claims(self)
         self.verdicts = Verdicts(self)

@@ -6,21 +6,20 @@ from collections.abc import Iterator
 from itertools import accumulate, combinations
 
 from tests.simulation.cluster.loop import MS
-from tests.simulation.history import GotMessage, History, MessageId, Op
+from tests.simulation.history import Delay, GotMessage, History, MessageId, Op
 
 NEVER_US = 1 << 62
 
 
-def shard_lost_ms(history: History, since_us: int, until_us: int) -> int:
-    """How much longer than asked for a shard's period may last, if it runs between these times.
+def shard_lost_ms(delays: list[Delay], queue: str, since_us: int, until_us: int) -> int:
+    """How much longer than asked for a period of this queue may last, if it runs between these times.
 
     A replica that gets an Append late takes its time for the present one. A new owner may then go on from there.
     """
     lost_us = counted_until_us = 0
-    for began_us, ended_us in sorted(history.hold_ups):
-        if since_us <= ended_us <= until_us:
-            lost_us += max(0, ended_us - max(began_us, counted_until_us))
-            counted_until_us = max(counted_until_us, ended_us)
+    for one in sorted(one for one in delays if one.queue == queue and since_us <= one.ended_us <= until_us):
+        lost_us += max(0, one.ended_us - max(one.began_us, counted_until_us))
+        counted_until_us = max(counted_until_us, one.ended_us)
     return lost_us // MS
 
 

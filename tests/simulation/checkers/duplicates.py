@@ -49,7 +49,7 @@ def _check_answers(history: History) -> list[tuple[str, str]]:
                 if message.dedup and message.message_id is not None:
                     answers.setdefault((op.queue, message.dedup), []).append((op, message.message_id))
     slack_us = (history.skew_ms + ALLOWANCE_MS) * MS
-    oldest_us = (history.window_ms + history.lost_ms) * MS + slack_us
+    oldest_us = history.window_ms * MS + slack_us
     found = []
     for (queue, dedup), items in answers.items():
         purges = cleared(history, queue)
@@ -60,8 +60,9 @@ def _check_answers(history: History) -> list[tuple[str, str]]:
                 assert op.completed_us is not None
                 if message_id == other_id:
                     _, late_ms = stepped_ms(history, queue, op.invoked_us, other.completed_us)
-                    lost_us = (shard_lost_ms(history, op.completed_us, other.completed_us) + late_ms) * MS
-                    if other.invoked_us - op.completed_us > oldest_us + lost_us and _made(op, message_id):
+                    late_ms += shard_lost_ms(history.hold_ups, queue, op.completed_us, other.completed_us)
+                    late_ms += shard_lost_ms(history.clock_stops, queue, op.invoked_us, other.completed_us)
+                    if other.invoked_us - op.completed_us > oldest_us + late_ms * MS and _made(op, message_id):
                         found.append(("deduplication", f"{dedup}: op {other.number} was given a message too old"))
                 elif (
                     _made(op, message_id)

@@ -28,7 +28,7 @@ def _check_late(history: History, facts: QueueFacts) -> list[tuple[str, str]]:
     found = []
     for op, got in receipts(history):
         if op.queue == facts.queue and end_us(op) < paused_us and (since_us := acked.get(got.message_id)) is not None:
-            late_ms = history.skew_ms + shard_lost_ms(history, since_us, end_us(op)) + ALLOWANCE_MS
+            late_ms = history.skew_ms + shard_lost_ms(history.hold_ups, op.queue, since_us, end_us(op)) + ALLOWANCE_MS
             if op.invoked_us > since_us + (facts.retention_ms + late_ms) * MS:
                 found.append(("expiry", f"{got.body} came in op {op.number} after its retention"))
     return found

@@ -5,6 +5,7 @@ Model: if the former owner runs, a takeover needs one of these reasons. fault_ba
 - The same holds for the owner that it has only just replaced: managers race for an orphan.
 - It has lost its lease, and a fault has reached its link to etcd.
 - It has offered the shard, and a fault or planned move has reached its link to a replica or to etcd.
+- It has offered the shard to follow a primary that moves by itself, or to spread a queue's shards within its region.
 - It begins a new epoch itself, for a cause that ``Takeover`` names.
 Even so, managers must not take a shard from each other faster than they can tell that an owner is silent.
 """
@@ -72,7 +73,7 @@ def _was_late(history: History, takeover: Takeover) -> bool:
 
 def _has_reason(history: History, one: Takeover, previous: Takeover | None) -> bool:
     concerned = _reached(history, one, one.former, harmless=True) & {*one.nodes, ETCD}
-    planned = one.offered and (history.moves_unasked or bool(concerned))
+    planned = one.offered and (one.follows_primary or one.spreads or bool(concerned))
     lost_lease = one.unregistered and ETCD in _reached(history, one, one.former)
     missed_node = bool(_late(history, one, one.former) | (_reached(history, one, one.former) & {*one.nodes}))
     begins_again = one.manager == one.former and (one.doubted or one.retries or (one.skips and missed_node))

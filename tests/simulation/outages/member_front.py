@@ -7,6 +7,7 @@ is sent once at most, and only to a member that has answered the last call or a 
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import pairwise, permutations
 from typing import TYPE_CHECKING
 
 from distribution_manager.core.etcd.transactions import Outcome, Put, Transaction
@@ -36,6 +37,11 @@ class MemberFront(EtcdFront):
         network, member = self.world.network, self._used
         apart = network.cut(self.process, member) or network.cut(member, self.process)
         return apart or super().cut() or not self._members.serves(member)
+
+    def is_lossy(self) -> bool:
+        path = [self.process, self._used, self._members.leader, self._members.last_voter(self._members.leader)]
+        ways = (way for one, other in pairwise(path) for way in permutations((one.name, other.name)))
+        return any(way in self.world.network.loss for way in ways)
 
     def ask_for_news(self, see: Callable[[], None]) -> None:
         delay_us = self.world.network.delay_us

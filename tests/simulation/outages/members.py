@@ -57,6 +57,10 @@ class Members:
         needed = quorum(len(self.by_region))
         return sorted(linked, key=lambda other: ways_us[other.region])[:needed] if len(linked) >= needed else []
 
+    def last_voter(self, leader: Member) -> Member:
+        """The member whose answer completes the leader's majority."""
+        return (self._voters(leader) or [leader])[-1]
+
     def _leads(self) -> bool:
         return not self._restarted and bool(self._voters(self.leader))
 
@@ -125,7 +129,7 @@ class Members:
         survives = world.random.random() < 0.5
 
         def at_leader() -> None:
-            voter = (self._voters(leader) or [leader])[-1]
+            voter = self.last_voter(leader)
             self.carry(leader, voter, lambda: self.carry(voter, leader, commit))
 
         def commit() -> None:
