@@ -22,6 +22,16 @@ ROOM_RETRY_US = 250 * MS
 """The same as ROOM_RETRY_SECONDS in the node's driver."""
 
 
+def by_link(messages: list[tuple[TcpConnection, Any]]) -> dict[TcpConnection, list[Any]]:
+    grouped: dict[TcpConnection, list[Any]] = {}
+    for link, message in messages:
+        if link in grouped:
+            grouped[link].append(message)
+        else:
+            grouped[link] = [message]
+    return grouped
+
+
 class Chance:
     """Implements ``tests.simulation.cluster.environment.Environment``."""
 
@@ -57,16 +67,13 @@ class Chance:
 
     def send(self, sender: Process, messages: list[tuple[TcpConnection, Any]]) -> None:
         """All messages of a turn to the same peer share a frame."""
-        frames: dict[int, tuple[TcpConnection, list[Any]]] = {}
-        for link, message in messages:
-            if link.number in frames:
-                frames[link.number][1].append(message)
-            else:
-                frames[link.number] = (link, [message])
-        for link, frame in frames.values():
-            if self.trace is not None:
-                self.traced(sender.name, link.other(sender).name, frame)
-            (link.send_encoded if self.plan.codec else link.send)(sender, frame)
+        for link, frame in by_link(messages).items():
+            self.send_frame(sender, link, frame)
+
+    def send_frame(self, sender: Process, link: TcpConnection, frame: list[Any]) -> None:
+        if self.trace is not None:
+            self.traced(sender.name, link.other(sender).name, frame)
+        (link.send_encoded if self.plan.codec else link.send)(sender, frame)
 
     def transmitted_us(self, pipe: Pipe, payload: Any) -> int:
         """When its last byte has left. The profile ``overload`` limits the bandwidth."""

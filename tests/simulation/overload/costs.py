@@ -1,7 +1,8 @@
 """A cluster in which bytes and operations take time.
 
 Model: all connections from one region to another share its link. A process that has worked is paused for as long, and
-finds its inputs afterwards. Clients' calls pass the manager's CPU scheduler, as in the driver.
+finds its inputs afterwards. Clients' calls pass the manager's CPU scheduler, as in the driver. Frames are
+encoded only to be measured, so that all replicas share the bytes of an entry.
 """
 
 from __future__ import annotations
@@ -19,6 +20,8 @@ from distribution_manager.core.overload.cpu_scheduler import CALL_COST
 from distribution_manager.core.overload.fair_queue import FlowId, Waiter
 from distribution_manager.links.node_links import in_frames
 from shadow_nodes.core.replica_catch_up import Pull
+from tests.simulation.chance import by_link
+from tests.simulation.cluster.connection import FIN
 from tests.simulation.cluster.environment import Action
 from tests.simulation.cluster.loop import MS, SECOND
 from tests.simulation.cluster.process import Process, Waiting
@@ -58,21 +61,23 @@ class CostlyWorld(World):
         self._owed_us = Counter()
         self._busy_us = Counter()
         self._in_round = set()
-        for manager in self.manager_list:
-            manager.received = self._charging(manager, manager.received)
+        if capacities.owner_cpu < inf:
+            for manager in self.manager_list:
+                manager.received = self._charging(manager, manager.received)
         self.loop.later(METER_US, self._meter)
 
     def send(self, sender: Process, messages: list[tuple[Any, Any]]) -> None:
-        for link in dict.fromkeys(link for link, _ in messages):
-            for frame in in_frames([message for way, message in messages if way is link]):
-                super().send(sender, [(link, message) for message in frame])
+        for link, of_link in by_link(messages).items():
+            for frame in in_frames(of_link):
+                self.send_frame(sender, link, frame)
 
     def transmitted_us(self, pipe: Pipe, payload: Any) -> int:
         way = pipe.source.region, pipe.target.region
-        if way[0] == way[1] or self.network.cut(pipe.source, pipe.target):
+        if way[0] == way[1] or self.capacities.link == inf or self.network.cut(pipe.source, pipe.target):
             return self.loop.now_us
+        size_bytes = len(payload if payload is FIN else pipe.connection.encode(payload))
         begin_us = max(self._link_free_us[way], self.loop.now_us)
-        self._link_free_us[way] = begin_us + len(payload) * SECOND / self.capacities.link
+        self._link_free_us[way] = begin_us + size_bytes * SECOND / self.capacities.link
         for at_us in range(int(begin_us) + PROGRESS_US, int(self._link_free_us[way]), PROGRESS_US):
             after_us = at_us - self.loop.now_us + self.plan.latency_us[way[0]][way[1]]
             self.loop.later(after_us, pipe.connection.deliver, pipe.target, [])

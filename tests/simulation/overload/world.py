@@ -92,7 +92,7 @@ class LoadedWorld(CostlyWorld):
         self.sends: list[Call] = []
         if trip_ms is not None:
             plan["latency_us"] = {a: {b: 100 if a == b else trip_ms * MS // 2 for b in REGIONS} for a in REGIONS}
-        super().__init__(line_plan(queues=queues, codec=True, **plan), capacities, tracing)
+        super().__init__(line_plan(queues=queues, **plan), capacities, tracing)
         for queue, owner in zip(self.plan.queues, owners, strict=False):
             queue["attributes"] = {"PreferredPrimaryRegion": owner}
         _worlds.add(self)
