@@ -34,15 +34,23 @@ class Path:
         self.bottleneck = Bottleneck(MANAGER_CPU, env.me.manager)
         self._env = env
         self._named_ms = 0
-        self._is_full, self._full_share = False, 0.0
+        self._is_full, self._rests, self._full_share = False, False, 0.0
 
     def review_room(self) -> None:
-        """Call it at each sweep. A large flood fills the fair queue. A small one fits the window, but fills a link."""
-        is_full = self.window.had_standing_queue() or bool(self.queue.flows)
-        if not self.rest_ms():  # Any load queues up during a rest, so that says nothing.
-            self._is_full = is_full
+        """Call it at each sweep. A large flood fills the fair queue. A small one fits the window, but fills a link.
+
+        Any load queues up in a rest, and fills the path just after it. Only a flood still does so when the next rest
+        begins, so that moment stands for the whole rest. No rest is cut short: its backlog would pass for a flood.
+        """
+        had_queue, rest_ms = self.window.had_standing_queue(), self.rest_ms()
+        if not rest_ms:
+            self._is_full = had_queue or bool(self.queue.flows)
+        elif not self._rests:
+            rest_began_ms = self._env.now.monotonic_ms + rest_ms - REST_MS
+            self._is_full = had_queue or (bool(self.queue.flows) and self.queue.since_ms < rest_began_ms)
+        self._rests = rest_ms > 0
         self._full_share += (self._is_full - self._full_share) / FLOODED_SWEEPS
-        self.leaves_room = self._full_share >= FLOODED_SHARE and self._has_lagging_node()
+        self.leaves_room = (self._rests or self._full_share >= FLOODED_SHARE) and self._has_lagging_node()
 
     def rest_ms(self) -> int:
         """How much longer its queue leaves the path to a lagging replica."""

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 from distribution_manager.core.limits import SWEEP_INTERVAL_MS
-from distribution_manager.core.routing.path import NAME_KEPT_MS, Path
+from distribution_manager.core.routing.path import NAME_KEPT_MS, REST_INTERVAL_MS, REST_MS, TRIAL_MS, Path
 from shadowq.protocol.saturation import DISK, LINK, Bottleneck
 
 
@@ -55,4 +55,21 @@ def test_only_a_flood_leaves_room_for_a_lagging_replica(seconds, calls_wait, too
         for one_ms in took_ms:
             path.window.acknowledged(100, 0, one_ms, False)
         path.review_room()
+    assert path.leaves_room == leaves_room
+
+
+@pytest.mark.parametrize("phase_ms", range(0, SWEEP_INTERVAL_MS, 50))
+@pytest.mark.parametrize(("drains_ms", "leaves_room"), [(550, False), (REST_INTERVAL_MS, True)], ids=["light", "flood"])
+def test_rests_end_if_the_backlog_of_each_drains_before_the_next(phase_ms, drains_ms, leaves_room):
+    env = Mock(clock=Mock(unix_ms=lambda: env.now.monotonic_ms))
+    path = Path(env, env.me.manager, frozenset({"n"}))
+    path.queue = Mock(flows=True, since_ms=0)
+    flood_end_ms, end_ms = TRIAL_MS, TRIAL_MS + 4 * REST_INTERVAL_MS
+    for now_ms in range(phase_ms, end_ms, SWEEP_INTERVAL_MS):
+        env.now.monotonic_ms = now_ms
+        if now_ms > flood_end_ms and now_ms % REST_INTERVAL_MS >= drains_ms:
+            path.queue.since_ms = now_ms - now_ms % REST_INTERVAL_MS + REST_INTERVAL_MS - REST_MS
+            path.queue.flows = path.rest_ms() > 0
+        path.review_room()
+        assert path.leaves_room or not flood_end_ms <= now_ms < flood_end_ms + REST_INTERVAL_MS
     assert path.leaves_room == leaves_room
