@@ -257,6 +257,9 @@ class Router:
         nearby = links.nodes.get(request.nearby)
         is_local = request.is_answered and (nearby is None or nearby.region == self._env.region)
         self.flow.received(request, size_bytes, request.command.max_messages)
+        if request.is_answered and not is_local and request.path is not None:
+            # A substitute has delivered. The owner's Reply waits behind a replica's catch-up, which is not on this way.
+            self.flow.leave(request.path, request, True)
         links.largest_bytes = max(links.largest_bytes, size_bytes)
         if request.forwarded_to and not is_local:
             links.result_bytes += size_bytes
