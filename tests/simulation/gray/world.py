@@ -38,7 +38,13 @@ class SizedClient(LocalClient):
         return replace(message, body=message.body.ljust(self.world.body_bytes, "x"))
 
 
+class DrawnClient(SizedClient):
+    tidies_up = False
+
+
 class GrayWorld(World):
+    client = SizedClient
+
     def __init__(
         self,
         *matrix: Gray,
@@ -61,7 +67,7 @@ class GrayWorld(World):
         self.began_us, self._sets = self.loop.now_us + BEGIN_US, self.records()
         for region in self._clients_in:
             for number in range(max(2, len(self.names))):
-                SizedClient(self, f"c{region}{number}", region, self.names[number % len(self.names)]).start()
+                self.client(self, f"c{region}{number}", region, self.names[number % len(self.names)]).start()
         for one in self.matrix:
             self.loop.later(BEGIN_US + one.after_ms * MS, self._begin, one)
 
@@ -146,6 +152,12 @@ class GrayWorld(World):
         return [f"{shard} moved {count} times" for shard, count in moves.items() if count > MOVES_MAX]
 
 
+class DrawnWorld(GrayWorld):
+    """As in the other profiles, the messages that clients hold at the end must come back by themselves."""
+
+    client = DrawnClient
+
+
 ASYNCHRONOUS = {
     "attributes": {"Acknowledge": "first"},
     "asynchronous": True,
@@ -165,4 +177,4 @@ def gray_world(seed: int, tracing: bool = False) -> GrayWorld:
     plan |= {"faults": [fault("etcd_away", held_s)]} if random.random() < 0.15 else {}
     clients_in = random.choice((regions, regions, regions[1:], random.choice(regions)))
     body_bytes = random.choice((0, 2_000))
-    return GrayWorld(*matrix, clients_in=clients_in, body_bytes=body_bytes, held_s=held_s, tracing=tracing, **plan)
+    return DrawnWorld(*matrix, clients_in=clients_in, body_bytes=body_bytes, held_s=held_s, tracing=tracing, **plan)

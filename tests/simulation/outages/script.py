@@ -30,6 +30,8 @@ def fault(kind: str, lasts_s: float, regions: str = "a", after_s: float = 0) -> 
 class LocalClient(Client):
     waits_ms = (0,)
     abandoned_share = 0.0
+    tidies_up = True
+    """Whether it deletes what it holds when the load ends. Then the run need not wait for visibility timeouts."""
 
     def __init__(self, world: World, name: str, region: str, queue: str = "") -> None:
         super().__init__(world, name)
@@ -39,6 +41,8 @@ class LocalClient(Client):
     def _next(self) -> None:
         if self.world.working:
             getattr(self, f"_{self.random.choice(self._kinds)}")(self._queue)
+        elif self.tidies_up and (held := self._handles()):
+            self.delete(*held, self._next)
 
     def ask(self, op: Op, work: Any, ended: Any, manager: Any = None) -> None:
         super().ask(op, work, ended, self._manager)
