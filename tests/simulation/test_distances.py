@@ -7,13 +7,14 @@ from itertools import combinations
 import pytest
 
 from distribution_manager.core.placement.latency_report import PUBLISH_INTERVAL_MIN_MS
+from tests.simulation.cases import further
 from tests.simulation.cluster.loop import MS
 from tests.simulation.plan import make_plan
 from tests.simulation.watch import watching
 from tests.simulation.world import World
 
 
-@pytest.mark.parametrize("seed", [1, 2, 6])
+@pytest.mark.parametrize("seed", [1, further(2), 6])
 @pytest.mark.slow
 def test_after_the_faults_every_manager_knows_all_latencies(seed: int) -> None:
     world = World(make_plan(seed))

@@ -9,6 +9,7 @@ from distribution_manager.core.routing.path import REST_MS, TRIAL_INTERVAL_MS, T
 from shadow_nodes.core import retained_log
 from shadow_nodes.transfer.catch_up_download import STALL_SECONDS_MAX
 from shadowq.protocol.commands import Content, Send
+from tests.simulation.cases import further
 from tests.simulation.cluster.loop import SECOND
 from tests.simulation.overload.costs import Capacities
 from tests.simulation.overload.world import GOODPUT_MIN, LoadedWorld, goodput
@@ -51,7 +52,9 @@ def test_a_flood_leaves_it_room_until_it_has_caught_up():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("flood", "consumers", "dark"), [("a", "", "c"), ("c", "", "a"), ("a", "b", "c")])
+@pytest.mark.parametrize(
+    ("flood", "consumers", "dark"), [further("a", "", "c"), further("c", "", "a"), ("a", "b", "c")]
+)
 def test_a_minute_after_a_replica_was_down_another_region_can_fail(monkeypatch, flood, consumers, dark):
     monkeypatch.setattr(retained_log, "COPY_BYTES_MAX", 1 << 20)  # a real copy does not wait a round trip for each part
     world = LoadedWorld(Capacities(link=RATE), seed=2, log_retained_bytes=1 << 29)
@@ -146,7 +149,7 @@ class ThinToC(LoadedWorld):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("times", "share"), [(2, 0.5), (0.7, 0.68)], ids=["flood", "easy load"])
+@pytest.mark.parametrize(("times", "share"), [pytest.param(2, 0.5, id="flood"), further(0.7, 0.68, id="easy load")])
 def test_a_replica_that_cannot_catch_up_leaves_a_flood_half_and_holds_back_no_other_load(times, share):
     world = ThinToC(Capacities(link=RATE))
     sends = world.produce("a", [0], SIZE, times * PER_S, 66)
@@ -166,7 +169,7 @@ def test_an_easy_load_of_large_and_small_sends_is_no_flood():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("connections", "size"), [(10, 100_000), (2, 1_000_000)])
+@pytest.mark.parametrize(("connections", "size"), [further(10, 100_000), (2, 1_000_000)])
 def test_a_small_pool_that_fills_the_link_but_not_the_window_leaves_it_room_too(connections, size):
     world, command = LoadedWorld(Capacities(link=12.5e6), seed=2), Send([Content("x" * size)])
 
@@ -203,13 +206,14 @@ def test_rests_do_not_keep_up_the_backlog_of_a_load_that_fits():
 
 
 @pytest.mark.slow
-def test_rests_end_with_the_flood_although_a_light_load_queues_up_in_them():
-    world = ThinToC(Capacities(link=RATE))
+@pytest.mark.parametrize("seed", [*map(further, range(1, 7)), 7])
+def test_rests_end_with_the_flood_although_a_light_load_queues_up_in_them(seed):
+    world = ThinToC(Capacities(link=RATE), seed=seed)
     rests_s = 12 + (TRIAL_MS - 12_000 - world.managers["ma"].core.env.clock.unix_ms()) % TRIAL_INTERVAL_MS / 1000
     world.run_until(rests_s - 7)
-    light = world.produce("a", [1], 100_000, 0.2 * RATE / 100_000, rests_s + 35)
+    light = world.produce("a", [1], 100_000, 0.2 * RATE / 100_000, rests_s + 26)
     flood = world.produce("a", [0], 100_000, 1.5 * RATE / 100_000, rests_s + 3)
-    world.run_until(rests_s + 36)
+    world.run_until(rests_s + 27)
     end_s = max(call.ended_s for call in flood)
     assert max(call.took_s for call in light if call.began_s < end_s) > 1, "the path has rested"
     assert max(call.took_s for call in light if call.began_s > end_s + 10) < 0.3
@@ -218,12 +222,13 @@ def test_rests_end_with_the_flood_although_a_light_load_queues_up_in_them():
 @pytest.mark.slow
 def test_the_queue_still_moves_to_it_within_a_minute():
     world, _ = flood_with_a_pause("b")
-    world.run_until(60)
-    assert world.managers["mb"].core.ownership.leader(world.shards[0])
+    while not world.managers["mb"].core.ownership.leader(world.shards[0]):
+        assert world.now_s < 60
+        world.run_until(world.now_s + 1)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("seed", "link", "size"), [(4, 12.5e6, 1_000_000), (5, 5e6, 250_000)])
+@pytest.mark.parametrize(("seed", "link", "size"), [(4, 12.5e6, 1_000_000), further(5, 5e6, 250_000)])
 def test_a_flood_of_large_sends_does_not_starve_the_replica_of_its_own_region(seed, link, size):
     world = LoadedWorld(Capacities(link=link), seed=seed)
     world.produce("b", [0], size, 2 * link / size, 12)
@@ -242,12 +247,16 @@ def test_acknowledgements_that_wait_behind_a_flood_cause_no_lag():
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("queues", "size", "producers", "consumers"),
-    [(1, 30_000, "a", "b"), (8, 30_000, "a", "b"), (30, 100_000, "ab", "ab")],
+    ("queues", "size", "producers", "consumers", "seed"),
+    [
+        further(1, 30_000, "a", "b", 3),
+        *(further(8, 30_000, "a", "b", seed) for seed in (1, 2, 3)),
+        (8, 30_000, "a", "b", 5),
+        further(30, 100_000, "ab", "ab", 3),
+    ],
 )
-def test_it_catches_up_while_its_region_consumes(queues, size, producers, consumers):
-    """The seed is fixed, because the receives' goodput with eight queues depends on the timing (0.3 to 0.7)."""
-    world, per_s = LoadedWorld(Capacities(link=RATE), queues, seed=3), RATE / size
+def test_it_catches_up_while_its_region_consumes(queues, size, producers, consumers, seed):
+    world, per_s = LoadedWorld(Capacities(link=RATE), queues, seed=seed), RATE / size
     sends = [world.produce(region, list(range(queues)), size, 2 * per_s / len(producers), 70) for region in producers]
     receives = [world.consume(region, one, max(1, 8 // queues), 70)[0] for region in consumers for one in range(queues)]
     pause(world)

@@ -3,6 +3,7 @@
 import pytest
 
 from shadowq.protocol.node_messages import Fetch
+from tests.simulation.cases import further
 from tests.simulation.overload import tenants
 from tests.simulation.overload.costs import Capacities
 from tests.simulation.overload.world import Call, LoadedWorld
@@ -55,9 +56,9 @@ def test_a_queue_moves_to_its_clients_behind_a_saturated_link(is_manual):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [1, 4])
+@pytest.mark.parametrize("seed", [1, further(4)])
 @pytest.mark.parametrize("region", ["b", "c"])
-@pytest.mark.parametrize("link", [2.5e6, 12.5e6])
+@pytest.mark.parametrize("link", [2.5e6, further(12.5e6)])
 def test_no_huge_send_fails_in_a_move(link, region, seed):
     """The seeds are fixed: on the thin link from b, it depends on the timing whether the queue moves at all."""
     world = LoadedWorld(Capacities(link=link), seed=seed)

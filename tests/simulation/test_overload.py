@@ -12,6 +12,7 @@ from distribution_manager.core.overload import congestion_window
 from distribution_manager.core.overload.bottleneck import bottleneck_of
 from distribution_manager.core.routing.nearby_replica import NearbyReplicas
 from shadowq.protocol.commands import Content, Receive, Send
+from tests.simulation.cases import further
 from tests.simulation.cluster.loop import MS
 from tests.simulation.overload.costs import Capacities
 from tests.simulation.overload.peak import PeakWorld
@@ -27,10 +28,10 @@ def statuses(*calls):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("times", [2, 4])
+@pytest.mark.parametrize("times", [2, further(4)])
 @pytest.mark.parametrize(
     ("resource", "region", "size"),
-    [("link", "a", 60_000), ("link", "b", 1_000_000), ("disk", "a", 50_000), ("disk_quota", "a", 250_000)],
+    [further("link", "a", 60_000), ("link", "b", 1_000_000), ("disk", "a", 50_000), ("disk_quota", "a", 250_000)],
 )
 def test_a_flood_fills_its_resource_spares_a_quiet_queue_and_is_refused_in_time(resource, region, size, times):
     world = LoadedWorld(Capacities(**{resource: RATE}))
@@ -52,7 +53,7 @@ def test_a_flood_fills_its_resource_spares_a_quiet_queue_and_is_refused_in_time(
     ("region", "size", "link", "queues", "trip_ms"),
     [("b", SIZE, 3e6, 1, 40), ("a", 250_000, RATE, 5, 40), ("b", 250_000, RATE, 1, 40)],
 )
-@pytest.mark.parametrize("lasts_s", [0.05, 1.5])
+@pytest.mark.parametrize("lasts_s", [0.05, further(1.5)])
 def test_a_burst_that_takes_three_seconds_to_drain_is_absorbed(*, region, size, link, queues, trip_ms, lasts_s):
     world = LoadedWorld(Capacities(link=link), queues, trip_ms)
     burst = world.produce(region, list(range(queues)), size, 3 * link / size / lasts_s, lasts_s)
@@ -106,7 +107,7 @@ def test_consumers_keep_up_with_a_flood_of_sends(region):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("region", "ab")
+@pytest.mark.parametrize("region", [further("a"), "b"])
 def test_waiting_sends_do_not_make_replicas_keep_the_bodies_of_deleted_messages(region):
     world = LoadedWorld(Capacities(disk=5e6))
     world.produce(region, [0], 100_000, 200, 8)
@@ -139,7 +140,7 @@ def test_a_huge_result_does_not_wait_for_a_silent_nearby_replica():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("size", [30_000, 250_000])
+@pytest.mark.parametrize("size", [further(30_000), 250_000])
 def test_a_route_that_becomes_longer_keeps_its_throughput(size):
     world = LoadedWorld(LINK)
     sends, _ = world.produce("a", [0], size, 0.8 * LINK.link / size, 20), world.produce("a", [1], 100, 5, 20)
@@ -210,8 +211,8 @@ def test_idle_long_polls_do_not_spin_through_the_log_while_delayed_messages_beco
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("dark", "clients", "trip_ms"), [("a", "bc", 40), ("a", "b", None), ("b", "a", None)])
-@pytest.mark.parametrize("size", [20_000, 250_000])
+@pytest.mark.parametrize(("dark", "clients", "trip_ms"), [("a", "bc", 40), further("a", "b", None), ("b", "a", None)])
+@pytest.mark.parametrize("size", [further(20_000), 250_000])
 def test_a_region_goes_dark_at_four_fifths_of_the_capacity(dark, clients, trip_ms, size):
     """The seed is fixed: with small bodies from b, it depends on the timing whether the backlog drains in time."""
     world = LoadedWorld(Capacities(link=12.5e6), 1, trip_ms, seed=7)

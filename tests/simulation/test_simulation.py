@@ -15,35 +15,26 @@ from tests.simulation.plan import AIMED_KINDS, ASYNC_PROFILES, BALANCE_PROFILES,
 
 KINDS = ("none", "quiet", "nodes", "managers", "network", "etcd", "clocks", "disks", "damage", "planned", "healing")
 SEEDS = {
-    "swarm": (29, 200),
-    "all": (10, 100),
-    "tasks": (4, 30),
-    "outages": (5, 100),
-    **dict.fromkeys((*KINDS, "moves", "restores", "single", "calm-etcd", *AIMED_KINDS), (1, 5)),
-    **dict.fromkeys((*SHARD_PROFILES, *ASYNC_PROFILES), (1, 15)),
-    **dict.fromkeys(BALANCE_PROFILES, (1, 8)),
-    "mixed-tasks": (2, 30),
-    "pauses": (8, 60),
-    "repairs": (1, 25),
-    "targets": (2, 30),
-    "payloads": (2, 8),
-    "topics": (4, 40),
-    "undo": (6, 60),
-    "bundles": (0, 15),
-    "files": (3, 30),
-    "bit-rot": (3, 30),
-    "overload": (4, 40),
-    "gray": (10, 200),
-    "drain": (2, 20),
-    "tenants": (2, 20),
+    **dict.fromkeys(("swarm", "gray"), 200),
+    **dict.fromkeys(("all", "outages"), 100),
+    **dict.fromkeys(("pauses", "undo"), 60),
+    **dict.fromkeys(("topics", "overload"), 40),
+    **dict.fromkeys(("tasks", "mixed-tasks", "targets", "files", "bit-rot"), 30),
+    "repairs": 25,
+    **dict.fromkeys(("drain", "tenants"), 20),
+    **dict.fromkeys((*SHARD_PROFILES, *ASYNC_PROFILES, "bundles"), 15),
+    **dict.fromkeys((*BALANCE_PROFILES, "payloads"), 8),
+    **dict.fromkeys((*KINDS, "moves", "restores", "single", "calm-etcd", *AIMED_KINDS), 5),
 }
-"""By profile: how many seeds CI runs, and how many there are with those of ``make test-long``."""
+"""By profile: how many seeds there are, with those that are marked ``long``."""
 QUICK_SEEDS = {
     "swarm": 2,
     "all": 1,
     **dict.fromkeys(("tasks", "outages", "shards", "async", "repairs", "files", "pauses", "topics", "undo"), 1),
 }
 """How many of them ``make test`` runs."""
+SHORT_SEEDS = QUICK_SEEDS | {"swarm": 29, "gray": 3, "undo": 2, "bit-rot": 1, "overload": 1, "drain": 1, "tenants": 1}
+"""How many of them CI runs. It prefers the swarm, which draws the features and faults of most other profiles."""
 QUICK_REGRESSIONS, SHORT_REGRESSIONS = 3, 25
 """``make test`` and CI run so many of the newest kept failures."""
 ROOT = Path(__file__).parents[2]
@@ -56,8 +47,8 @@ def case(*values: object, rank: int, quick: int, short: int) -> object:
 
 def first_seeds() -> list[object]:
     return [
-        case(seed, profile, rank=seed, quick=QUICK_SEEDS.get(profile, 0), short=short)
-        for profile, (short, total) in SEEDS.items()
+        case(seed, profile, rank=seed, quick=QUICK_SEEDS.get(profile, 0), short=SHORT_SEEDS.get(profile, 0))
+        for profile, total in SEEDS.items()
         for seed in range(1, total + 1)
     ]
 

@@ -13,7 +13,6 @@ CASES = {
     "one region is dark": ([fault("region_dark", LASTS_S)], "no-quorum available available"),
     "two are dark": ([fault("region_dark", LASTS_S, one) for one in "ab"], "no-quorum no-quorum no-quorum"),
     "a link is cut": ([fault("link_cut", LASTS_S, "ac")], "available available available"),
-    "etcd is down": ([NO_ETCD], "available available available"),
     "and then a region": ([NO_ETCD, fault("region_dark", LASTS_S - 2, after_s=2)], "no-quorum available available"),
     "two managers lack etcd": ([fault("heirs_cut", LASTS_S)], "available stale-view stale-view"),
     "two disks hang": ([fault("disks_hang", LASTS_S, "bc")], "no-quorum no-quorum no-quorum"),
@@ -56,4 +55,5 @@ def test_a_manager_without_etcd_hands_its_queues_to_one_that_has_it(attributes: 
 
 @pytest.mark.slow
 def test_an_outage_of_etcd_moves_no_queue() -> None:
-    assert Script(NO_ETCD, think_us=SECOND).history.takeovers == []
+    run = Script(NO_ETCD, think_us=SECOND // 2)
+    assert (said(run), run.history.takeovers) == ("available available available", [])

@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from shadowq.protocol.limits import WAIT_MS_MAX
+from tests.simulation.cases import further
 from tests.simulation.clients import Client
 from tests.simulation.cluster.loop import SECOND
 from tests.simulation.plan import make_plan
@@ -80,7 +81,7 @@ def faults_of(world):
     return [*report.violations, *(("late", f"{us} us") for us in world.delays_us if us > DELIVERY_US_MAX)]
 
 
-@pytest.mark.parametrize("seed", [1, 2, 6])
+@pytest.mark.parametrize("seed", [1, 2, further(6)])
 @pytest.mark.slow
 def test_a_consumer_that_has_waited_through_faults_is_woken(seed):
     world = Sleepers(seed)
