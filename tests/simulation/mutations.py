@@ -254,6 +254,13 @@ MUTATIONS = (
         f"{MANAGER}/shard/leader.py",
         "takeover.time.floor_ms",
         "0",
+        also=(
+            (
+                f"{MANAGER}/consensus/shard_time.py",
+                "max(self._acceptable(self._witnessed(offset_ms)), floor_ms)",
+                "self._acceptable(self._witnessed(offset_ms))",
+            ),
+        ),
     ),
     Mutation(
         "empty answers are not confirmed",
@@ -548,8 +555,8 @@ MUTATIONS = (
     Mutation(
         "a state on which an entry has failed is saved",
         f"{NODE}/replica_checkpoints.py",
-        "    return not (replica.installing or replica.quarantined or replica.checkpoint_waits)\n",
-        "    return not replica.installing\n",
+        " or replica.quarantined",
+        "",
         "failing",
     ),
     Mutation(

@@ -27,7 +27,7 @@ UNDO_MUTATIONS = (
         "extent = await reader.extent(since_ms=max(1, wanted.since_ms - CLOCKS_APART_MS_MAX))",
         "extent = await reader.extent(since_ms=max(1, wanted.since_ms))",
         "undo",
-        also=((f"{_HISTORY}/selection.py", "self.missing + 1,", "0,"),),
+        also=((f"{_HISTORY}/undo.py", "return min(seqs)", "return read.after_seq"),),
     ),
     Mutation(
         "replay: it takes sends that were repeated or refused",

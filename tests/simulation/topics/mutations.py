@@ -55,8 +55,8 @@ TOPIC_MUTATIONS = (
     _fault(
         "a busy lane holds up the others",
         LANES,
-        "lane.may_have_more = self._is_busy(lane)",
-        "lane.may_have_more = any(map(self._is_busy, self.lanes.values()))",
+        "and self._has_room(now_ms)):",
+        "and not any(map(self._is_busy, self.lanes.values()))):",
     ),
     Mutation(
         "topics: a lane is read on before its new target is committed",
