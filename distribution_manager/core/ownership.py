@@ -159,11 +159,12 @@ class Ownership:
         replaces_one = is_others or had_successor or (ours and shard in self._given_up)
         granted = self._granted.pop(shard, None) == record.token and holder == env.me
         check = None if granted else self._successor_check(shard, record)
-        if check is not None and not env.registered:
-            return None  # It may not claim, and its lock could reach etcd long after the check.
+        must_claim = check is not None or self._may_hear_of_successor(record)
+        if must_claim and not env.registered:
+            return None  # It may not claim. Its lock could depose a successor, whereas replicas would refuse a claim.
         is_new = granted or (holder == env.me and record.epoch == 1 and not replaces_one)  # another has created it
         cause = change_reasons.CREATED if is_new else change_reasons.RESTARTED if ours else failure.value
-        if (replaces_one or check is not None) and can_be_claimed(record) and env.registered:
+        if (replaces_one or must_claim) and can_be_claimed(record) and env.registered:
             claim = self._replaced_epoch(shard, record), successors(env, record).index(env.me.manager)
             takeover = Takeover(env, shard, record, revision, claim=claim, check=check)
             return self._take(takeover, failure.value if replaces_one else cause)
@@ -174,6 +175,21 @@ class Ownership:
         env = self._env
         is_displaced = env.failures.backoff.probation_is_new(shard, env.now.monotonic_ms)
         return is_displaced and is_outdone(env, record.nodes, running_managers(env))
+
+    def _lacks_first_links(self, record: ShardRecord) -> bool:
+        return any(self._env.links.expects(node, self._env.now.monotonic_ms) for node in record.nodes)
+
+    def _may_hear_of_successor(self, record: ShardRecord) -> bool:
+        """Return whether this process has just restarted, and has yet to hear if a successor serves (owner_search.py).
+
+        After an outage of etcd, the registry may lack running managers. Then only the nodes name them.
+        """
+        env = self._env
+        if not may_have_successor(env, record):
+            return False
+        others = {*env.directory.managers, *env.links.seen_running().values()} - {env.me.manager}
+        lacks_answer = any(env.links.expects_answer(manager, env.now.monotonic_ms) for manager in others)
+        return lacks_answer or self._lacks_first_links(record)
 
     def _replaced_epoch(self, shard: ShardKey, record: ShardRecord) -> int:
         return max(record.epoch, self._given_up.get(shard, 0))
@@ -323,17 +339,11 @@ class Ownership:
         a takeover would lack a quorum and only join many others.
 
         The same holds if this process has just started: it lacks its first links, or has not heard whether a successor
-        of its former process serves already (owner_search.py).
+        of its former process serves already.
         """
         env = self._env
-        if env.directory.is_deleted(shard):
+        if env.directory.is_deleted(shard) or self._lacks_first_links(record) or self._may_hear_of_successor(record):
             return True
-        if any(env.links.expects(replica.node, env.now.monotonic_ms) for replica in record.replicas):
-            return True
-        if may_have_successor(env, record):
-            others = env.directory.managers.keys() - {env.me.manager}
-            if any(env.links.expects_answer(manager, env.now.monotonic_ms) for manager in others):
-                return True
         link = None if record.owner is None else env.links.managers.get(record.owner.manager)
         if link is not None and health_of(env, shard, record, link.process).has_quorum:
             return True

@@ -11,6 +11,7 @@ from distribution_manager.core.etcd.records import (
     Drain,
     ManagerProcess,
     encode_record,
+    manager_key,
     meta_key,
     node_drain_key,
     shard_record_key,
@@ -129,6 +130,37 @@ def test_a_restarted_owner_leaves_the_shard_to_a_successor_that_etcd_does_not_na
     assert world.managers["m2"].core.ownership.losses == 0
 
 
+@pytest.mark.parametrize("unregistered", [[], ["m1", "m2", "m3"]])
+def test_the_first_request_at_a_restarted_owner_spares_a_successor(unregistered):
+    world = busy()
+    world.delays["m2", "etcd"] = 300
+    world.crash("m1")
+    assert world.ask(send("x"), manager="m2") == DONE
+    world.start("m1")
+    keys = [manager_key(name) for name in unregistered]
+    registry = world.etcd.transact(Transaction([], [], keys)).found
+    world.etcd.transact(Transaction([], [Remove(key) for key in keys]))
+    answers = world.submit(send("y"), manager="m1")
+    world.run(100)
+    for key, item in registry.items():
+        world.write_key(key, item.value)
+    world.run(QUICKLY_MS)
+    assert answers == [DONE]
+    world.run(2_000)
+    assert (owners(world), world.managers["m2"].core.ownership.losses) == (["m2"], 0)
+
+
+@pytest.mark.parametrize("down", [[], ["m2", "m3"]])
+def test_a_restarted_owner_without_a_successor_waits_for_no_manager(down):
+    world = busy()
+    for name in ("m1", *down):
+        world.crash(name)
+    world.start("m1")
+    assert world.ask(send("x"), manager="m1", within_ms=100) == DONE
+    world.run(100)
+    assert (owners(world), world.record.owner) == (["m1"], world.managers["m1"].core.env.me)
+
+
 @pytest.mark.parametrize("far_nodes", ["", "bc"])
 def test_a_restarted_owner_whose_lock_ties_with_a_claim_does_not_leave_the_shard_unserved(far_nodes):
     world = busy(delays={path: 20 for node in far_nodes for path in (("m1", node), (node, "m1"))})
@@ -136,6 +168,8 @@ def test_a_restarted_owner_whose_lock_ties_with_a_claim_does_not_leave_the_shard
     world.crash("m1")
     assert world.ask(send("x"), manager="m2") == DONE
     world.start("m1")
+    world.run(20)
+    world.managers["m1"].take(SHARD)  # It locks by itself if no manager has told it of the claim.
     answers = world.submit(send("y"), manager="m1")
     world.run(QUICKLY_MS + (200 if far_nodes else 0))
     assert (answers, owners(world)) == ([DONE], ["m1"])
