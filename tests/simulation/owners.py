@@ -132,10 +132,13 @@ class Owners:
                 continue
             record = decode_record(ShardRecord, item.key, item.value)
             self._known[shard] = item.value, record
+            is_rewritten = (shard, record.token) in self._recorded
             self._recorded.add((shard, record.token))
             holder = Holder(record.token, record.owner)
             if before is None or record.epoch < before.epoch or record.token == self._holders[shard].token:
                 self._holders[shard] = holder
+            elif is_rewritten and record.epoch > self._holders[shard].token.epoch:
+                self._holders[shard] = holder  # Its owner has outlasted a restore. A takeover would have a new token.
             elif record.epoch > self._holders[shard].token.epoch:
                 self._taken(shard, holder)
             elif before.token == self._holders[shard].token:
