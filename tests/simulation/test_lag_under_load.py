@@ -250,7 +250,8 @@ def test_acknowledgements_that_wait_behind_a_flood_cause_no_lag():
     ("queues", "size", "producers", "consumers", "seed"),
     [
         further(1, 30_000, "a", "b", 3),
-        *(further(8, 30_000, "a", "b", seed) for seed in (1, 2, 3)),
+        *(further(8, 30_000, "a", "b", seed) for seed in (1, 2, 3, 6, 7)),
+        (8, 30_000, "a", "b", 4),
         (8, 30_000, "a", "b", 5),
         further(30, 100_000, "ab", "ab", 3),
     ],

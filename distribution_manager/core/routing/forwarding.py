@@ -185,6 +185,8 @@ class Forwarding:
         if message.verdict is Verdict.DONE and type(message.result) is not Refused:
             request.visible_ms = inf if message.usable_ms is None else forwarded_ms + message.usable_ms
             self._forwarded.pop(request.forwarded, None)
+            if message.substitute is not None:
+                self._nearby.advised(request.shard, message.substitute)
             request.finish(Verdict.DONE, message.result, message.summary)
 
     # --- taking back -----------------------------------------------------------------------------------------------
