@@ -152,7 +152,7 @@ def test_every_section_with_commands_has_a_test() -> None:
     assert [heading for heading in PAGE if f'PAGE["{heading}"]' not in source] == ["Before you start"]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_one_region_is_lost(site: Site) -> None:
     name_machine, move_replicas = PAGE["One region is lost"]
     shop = Shop(site)
@@ -415,7 +415,7 @@ def test_etcd_is_lost(site: Site, sources: str) -> None:
         shop.check_nothing_is_lost()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_everything_is_lost(site: Site) -> None:
     (restore,) = PAGE["Everything is lost"]
     shop = Shop(site)

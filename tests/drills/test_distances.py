@@ -22,7 +22,7 @@ from shadowq_tools.local_cluster.relayed_cluster import RelayedCluster
 from tests import waiting
 from tests.distant_regions import links_on_a_line
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 PLACES_MS = {"r0": 0, "r35": 35, "r80": 80, "r150": 150, "r220": 220}
 KNOWN_WITHIN_S = 60.0

@@ -94,7 +94,7 @@ def send(client: Any, url: str) -> None:
             return
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_purging_or_deleting_a_full_queue_makes_room(disks: dict[str, Path], tmp_path: Path) -> None:
     with LocalCluster(tmp_path / "cluster", port=0) as cluster:
         client = make_client(cluster.endpoints["eu-west-1"], retries={"total_max_attempts": 1})

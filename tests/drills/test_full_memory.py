@@ -74,6 +74,7 @@ def resident_bytes_max(process: Process) -> int:
     return int(found[1]) * KIB
 
 
+@pytest.mark.slow
 async def test_a_node_takes_no_more_memory_than_its_limit(
     processes: list[Process], tmp_path: Path, databases: Databases | None
 ) -> None:

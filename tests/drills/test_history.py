@@ -128,6 +128,7 @@ def metrics(cluster, node):
     return {name: float(value) for name, _, value in lines if not name.startswith("#")}
 
 
+@pytest.mark.long
 def test_the_history_survives_the_replacement_of_every_host(tmp_path):
     """It is longer than the log from which a replica catches up, so each new one begins with a snapshot."""
     with LocalCluster(tmp_path, regions="abc", port=0, encrypts=True) as cluster:
@@ -180,6 +181,7 @@ def test_the_history_moves_with_its_queue_to_other_regions(tmp_path):
         assert "copied the snapshot" in cluster.log_path("node-d").read_text()
 
 
+@pytest.mark.long
 def test_a_busy_queue_cannot_take_the_history_of_a_quiet_one(tmp_path):
     budget_bytes = 24 << 20
     with LocalCluster(

@@ -236,15 +236,9 @@ def ten_subscribers(drill: Drill, topic: str, name: str) -> list[Queue]:
     return queues
 
 
-@pytest.mark.parametrize(
-    ("name", "outages"),
-    [
-        pytest.param("once", 1, marks=pytest.mark.slow),
-        pytest.param("thrice", 3, marks=pytest.mark.long),
-        pytest.param("thrice.fifo", 3, marks=pytest.mark.long),
-    ],
-)
-def test_the_region_of_the_owner_goes_dark(drill: Drill, tmp_path: Path, name: str, outages: int) -> None:
+@pytest.mark.long
+@pytest.mark.parametrize("name", ["thrice", "thrice.fifo"])
+def test_the_region_of_the_owner_goes_dark(drill: Drill, tmp_path: Path, name: str) -> None:
     """Consumers and three publishers use the proxy. Each region has another publisher, with only its SDK's retries."""
     cluster, topic, fifo = drill.cluster, drill.topic(name), name.endswith(".fifo")
     queues = ten_subscribers(drill, topic, name)
@@ -266,7 +260,7 @@ def test_the_region_of_the_owner_goes_dark(drill: Drill, tmp_path: Path, name: s
         drill.meanwhile([lambda one=one: publish(one) for one in publishers], PAUSE_S),
     ):
         wait_for_flow(drill, publishers, queues)
-        for _ in range(outages):
+        for _ in range(3):
             with darkness(cluster, dark := owner()):
                 wait_for_flow(drill, [one for one in publishers if one.group != dark], queues)
             wait_for_flow(drill, publishers, queues)
@@ -283,7 +277,7 @@ def test_the_region_of_the_owner_goes_dark(drill: Drill, tmp_path: Path, name: s
     assert not faults.differing(faults.settled_digests(cluster, len(REGIONS)), len(REGIONS))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_the_last_hundred_subscriptions_are_made_at_once_in_three_regions(drill: Drill) -> None:
     """No call is retried. Each filter lets in only the publish that follows its own subscription, and the last one."""
     topic = drill.topic("rush")

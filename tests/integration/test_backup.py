@@ -38,6 +38,8 @@ from tests.integration.test_redrive import ARN, client
 from tests.small_disks import small_disks
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 until = partial(wait_for, within_s=60)
 
 

@@ -27,6 +27,8 @@ from tests.integration.conformance.conftest import make_client
 from tests.integration.tasks.client import Queue, entry
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 WAIT_S = 30.0
 ABSENT_S = 3
 

@@ -16,6 +16,8 @@ from tests.integration.tasks.client import Queue, bodies, entry
 from tests.topic_clients import Clients
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 CELERY_TASK = json.dumps({"headers": {"task": "shop.mail"}, "properties": {}})
 SHARDED_FIFO = {
     "fifo": True,
@@ -293,7 +295,6 @@ def test_a_range_before_the_horizon_fails_and_names_the_time(sqs, you):
     assert "lacks the sends of deleted messages (1)" in you.fails("undo", queue.name, "--since", erased)
 
 
-@pytest.mark.slow
 def test_a_body_stays_for_the_period_after_its_deletion(sqs, you):
     queue = Queue(sqs, HistorySeconds=8, VisibilityTimeout=600)
     queue.send("waited long")
@@ -379,7 +380,6 @@ def test_a_trace_says_where_it_cannot_follow(clients, sqs, you):
     assert re.search("these keep no history: .*forgetful", you.says("trace", "headline", "--since", since))
 
 
-@pytest.mark.slow
 def test_a_period_that_an_archive_overrides_is_reported(clients, you):
     clients.sns.create_topic(Name="archived", Attributes={"ArchivePolicy": '{"MessageRetentionPeriod": 30}'})
     assert "ArchivePolicy is longer" in you.says("history", "topic:archived", "--keep", "none", "--yes")

@@ -28,6 +28,8 @@ from tests.backups import Place, shadowq
 from tests.topic_clients import QUEUE_ARN, TOPIC_ARN, Clients
 from tests.waiting import wait_for, wait_for_caches
 
+pytestmark = pytest.mark.slow
+
 until = partial(wait_for, within_s=60)
 
 REGIONS = ["near", "far", "lonely"]
@@ -273,7 +275,6 @@ def test_a_restore_brings_each_copy_back_once(clients: Clients, saved: Saved) ->
     assert delivered(clients, "shop", *subscriptions) == [BODIES] * 3
 
 
-@pytest.mark.slow
 def test_a_topic_outlives_a_restored_etcd_and_then_its_quorum(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -18,6 +18,8 @@ from tests.simulation.gray.world import ASYNCHRONOUS, FAR, FAR_US, GrayWorld
 from tests.simulation.outages.script import BEGIN_US, LocalClient, Script, fault
 from tests.simulation.plan import Fault
 
+pytestmark = pytest.mark.slow
+
 OVERSEAS = {one: {other: 100 if one == other else 75 * MS for other in "abc"} for one in "abc"}
 
 
@@ -32,7 +34,7 @@ def test_a_short_outage_moves_nothing(kind):
     assert moves_ms(kind, 0.5, **ASYNCHRONOUS) == []
 
 
-@pytest.mark.parametrize("kind", ["region_reset", "owner_reset", pytest.param("region_killed", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("kind", ["region_reset", "owner_reset", "region_killed"])
 def test_a_long_outage_moves_the_queue_after_the_promised_time(kind):
     assert 1_500 <= moves_ms(kind, 3, **ASYNCHRONOUS)[0] < 2_200
 
@@ -126,7 +128,6 @@ def test_a_dead_owner_is_replaced_although_the_candidates_keep_reconnecting():
     assert 1_500 * MS <= world.history.takeovers[0].at_us - world.began_us < 2_200 * MS
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", [2, 4, 16])
 def test_small_answers_do_not_keep_an_owner_whose_work_stalls(seed):
     """The seeds give a timing in which the trial saves a second. Other timings take up to 4.5 s in any case."""

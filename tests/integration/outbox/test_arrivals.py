@@ -11,6 +11,8 @@ from shadowq.outbox.binding import Binding
 from shadowq.outbox.lanes import Lane
 from tests.postgres_server import USER
 
+pytestmark = pytest.mark.slow
+
 LIMIT_BYTES = 1024
 
 

@@ -24,6 +24,8 @@ from shadowq.protocol.relaying import INQUIRY_ROWS_MAX
 from tests.integration.outbox.conftest import is_batch
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 MANY = 20_000
 PAGES = (
     """SELECT sum(pg_stat_get_xact_blocks_fetched(oid)) FROM pg_class WHERE starts_with(relname, 'shadowq_outbox')"""

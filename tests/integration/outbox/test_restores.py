@@ -18,6 +18,8 @@ from tests.integration.outbox.conftest import Db, Server, send_batch
 from tests.integration.outbox.test_streams import DAY_S, begun, sharded, without_answer
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 TABLES = ("shadowq_outbox", "shadowq_outbox_streams")
 
 

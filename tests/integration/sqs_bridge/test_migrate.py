@@ -16,6 +16,8 @@ from shadowq_tools.cli import main
 from tests.integration.sqs_bridge.servers import SHADOWQ, WAIT_S, Queue, Server, Sqs
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 
 def policy(arn: str, **more: object) -> dict[str, object]:
     condition = {"ArnEquals": {"aws:SourceArn": "arn:aws:sns:us-east-1:123456789012:news"}}

@@ -43,6 +43,7 @@ def counts(running, metric: str) -> None:
 
 
 @pytest.mark.parametrize("fifo", [False, True])
+@pytest.mark.slow
 def test_messages_of_two_queues_come_in_and_go_out_unchanged(here: Sqs, moto: Server, bridge, fifo: bool) -> None:
     first, second, target, queue = (side.create(fifo=fifo) for side in (moto, moto, moto, here))
     trace = {"AWSTraceHeader": {"DataType": "String", "StringValue": TRACE}}

@@ -140,6 +140,7 @@ async def test_the_page(client, monkeypatch, pytestconfig):
         assert database.execute("select * from shipments").fetchall() == [(7,)]
 
 
+@pytest.mark.slow
 def test_djangos_connections_need_no_hook(tmp_path, monkeypatch):
     monkeypatch.setenv("DATABASE", str(tmp_path / "db"))
     unclosed = "ignore:unclosed database:ResourceWarning"  # one test keeps Django from closing its connection

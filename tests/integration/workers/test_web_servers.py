@@ -117,6 +117,7 @@ LATE_PATCH = (
 
 
 @pytest.mark.parametrize("start", [PATCH + IMPORT, IMPORT + LATE_PATCH], ids=["patched-first", "patched-last"])
+@pytest.mark.slow
 def test_greenlets_their_timeouts_and_a_delegate_that_dies(shadowq, start):
     assert run(start + GREENLETS).splitlines() == [
         "TimeoutError TimeoutError Timeout",

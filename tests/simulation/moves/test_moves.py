@@ -12,6 +12,7 @@ SEEDS = range(1, 61)
 WAYS = ("send", "row", "publish", "undo", "replay", "copy", "move", "redrive", "dead letter")
 
 
+@pytest.mark.slow
 def test_random_moves_keep_their_promises():
     reached = Counter()
     for seed in SEEDS:

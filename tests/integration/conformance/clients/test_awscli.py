@@ -12,7 +12,7 @@ from .conftest import Clients, run
 pytestmark = pytest.mark.timeout(900)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_aws_command(clients: Clients, endpoint: str, queues: tuple[str, str]) -> None:
     python, environment = clients.python("awscli")
 
@@ -46,7 +46,7 @@ def test_aws_command(clients: Clients, endpoint: str, queues: tuple[str, str]) -
     aws("delete-queue", "--queue-url", mine)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_aws_command_refused(clients: Clients, endpoint: str) -> None:
     python, environment = clients.python("awscli")
     with pytest.raises(AssertionError, match="NonExistentQueue"):

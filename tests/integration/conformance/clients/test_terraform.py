@@ -1,6 +1,6 @@
 """Terraform's AWS provider creates, compares, changes and destroys queues and topics. Skipped without the provider.
 
-The provider repeats its calls until changes have spread. That takes minutes, mostly spent asleep.
+The provider repeats its calls until changes have spread. That takes minutes.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from tests.integration.conformance.conftest import Bench, TopicBench, refusal
 
 from .conftest import HERE, Clients, run
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
 PLUGINS = ("/opt/tf-plugins", "/usr/share/terraform/plugins", "/usr/local/share/terraform/plugins")
 PROVIDER = "registry.terraform.io/hashicorp/aws"

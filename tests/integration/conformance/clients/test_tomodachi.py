@@ -15,7 +15,7 @@ from .conftest import HERE, Clients, run
 pytestmark = pytest.mark.timeout(900)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_a_service_subscribes_and_publishes(clients: Clients, endpoint: str, tmp_path: Path) -> None:
     python, environment = clients.python("tomodachi")
     environment |= {"AWS_ENDPOINT_URL": endpoint, "PREFIX": f"{next(Bench.names)}-"}

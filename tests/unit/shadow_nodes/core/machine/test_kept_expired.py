@@ -33,6 +33,7 @@ def dead_letters(shard, command):
 
 @pytest.mark.parametrize("fifo", [False, True], ids=["standard", "fifo"])
 @pytest.mark.parametrize("command", [Tick(), Receive(10), Redrive("task", 10, "other")], ids=type)
+@pytest.mark.slow
 def test_whatever_meets_them_none_is_deleted(monkeypatch, command, fifo):
     monkeypatch.setattr(memory_window, "FIFO_WINDOW_MESSAGES" if fifo else "STANDARD_WINDOW_MESSAGES", 200)
     assert dead_letters(expired(6, fifo), command) == [("dead", str(number)) for number in range(COUNT)]

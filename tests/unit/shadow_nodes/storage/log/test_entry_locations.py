@@ -61,6 +61,7 @@ def test_random_changes(tmp_path, monkeypatch, seed, has_disk):
 
 
 @pytest.mark.slow
+@pytest.mark.no_cover  # Its records would count as well.
 def test_a_slow_shards_long_log_takes_under_a_byte_of_memory_per_entry(tmp_path, monkeypatch):
     """Each segment gets a few of its entries, and is emptied later."""
     monkeypatch.setattr(entry_locations, "RUN_ENTRIES_MAX", 1_024)

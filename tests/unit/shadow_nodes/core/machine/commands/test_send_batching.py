@@ -62,6 +62,7 @@ def history(chance):
 
 
 @pytest.mark.parametrize("seed", range(34))
+@pytest.mark.slow
 def test_a_run_changes_nothing_but_the_cost(seed, monkeypatch):
     chance = Random(seed)
     monkeypatch.setattr(memory_window, "STANDARD_WINDOW_MESSAGES", chance.choice([6, 40, 1_000]))
