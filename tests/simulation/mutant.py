@@ -73,7 +73,9 @@ def _test(name: str) -> str:
             if call.excinfo is not None:
                 failures.append(call.excinfo.exconly())
 
-    status = pytest.main(["-qx", "--tb=no", "-pno:cacheprovider", str(ROOT / "tests/simulation" / name)], [Plugin()])
+    # ShadowQ is a plugin of pytest, which would load its files itself to rewrite their assertions, without the edits.
+    options = ["-qx", "--tb=no", "--assert=plain", "-pno:cacheprovider"]
+    status = pytest.main([*options, str(ROOT / "tests/simulation" / name)], [Plugin()])
     if status not in {pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED}:
         sys.exit(f"pytest could not run {name}: {status!r}")
     return failures[-1] if status else ""
