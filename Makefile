@@ -230,7 +230,7 @@ CHART_PATH := PATH="$(CURDIR)/.kubernetes/bin:$(CURDIR)/$(BIN):$$PATH"
 test-chart: $(READY) chart-programs postgresql ## lint, install and upgrade the Helm chart on a real Kubernetes control plane
 	$(CHART_PATH) $(BIN)/pytest -rs --durations=3 tests/deployment/chart $(ARGS)
 
-test-deployment: $(READY) chart-programs postgresql ## terraform/ on local test machines; half an hour
+test-deployment: $(READY) chart-programs postgresql ## terraform/ on local test machines
 	@$(INSTALL) mkfs.xfs
 	$(CHART_PATH) $(BIN)/pytest -rs $(addprefix tests/deployment/,test_aws.py test_aws_small.py test_examples.py) $(ARGS)
 
