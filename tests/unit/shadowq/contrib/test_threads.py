@@ -7,8 +7,9 @@ import threading
 import pytest
 
 from shadowq.contrib.threads import Pool
-from tests.integration.contrib.conftest import WAIT_S
 from tests.waiting import wait_for
+
+WAIT_S = 90
 
 
 def test_a_pool_keeps_its_threads_through_errors_and_ends_them() -> None:

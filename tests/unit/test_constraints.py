@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import re
 import tomllib
+from pathlib import Path
 
-from tests.deployment.conftest import ROOT
+ROOT = Path(__file__).parents[2]
 
 
 def test_constraints_are_those_of_the_lock_file() -> None:
