@@ -305,9 +305,8 @@ def main() -> int:
     add("--seconds", type=positive, default=2.5, help="of a round (default: 2.5)")
     add("--raw", action="store_true", help="subscribe with raw delivery, instead of SNS's envelope")
     add("--keep", type=Path, metavar="DIR", help="keep the logs and the data there")
-    add("--or-skip", action="store_true", help="succeed if this machine cannot run the benchmark, as without root")
     options = parser.parse_args()
-    return exit_status(lambda: run(options), or_skip=options.or_skip)
+    return exit_status(lambda: run(options))
 
 
 if __name__ == "__main__":

@@ -46,7 +46,6 @@ def parse() -> argparse.Namespace:
     price = "instead of faults: count ShadowQ's takeovers with busy cores and 1 %% loss (default: 30 minutes)"
     add("--price", type=positive, nargs="?", const=30.0, metavar="MINUTES", help=price)
     add("--keep", type=Path, metavar="DIR", help="keep the logs, the data and the clients' histories there")
-    add("--or-skip", action="store_true", help="succeed if this machine cannot run the benchmark, as without root")
     options = parser.parse_args()
     if options.runs < 1:
         parser.error("--runs must be at least 1")
@@ -116,7 +115,7 @@ def run(options: argparse.Namespace) -> bool:
 
 def main() -> int:
     options = parse()
-    return exit_status(lambda: run(options), or_skip=options.or_skip)
+    return exit_status(lambda: run(options))
 
 
 if __name__ == "__main__":

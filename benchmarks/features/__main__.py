@@ -96,7 +96,7 @@ def main() -> int:
     if options.list:
         print("\n".join(f"{case.name}: {case.size:,} {case.unit}" if case.size else case.name for case in cases))
         return 0
-    return exit_status(lambda: run(options, cases), or_skip=False)
+    return exit_status(lambda: run(options, cases))
 
 
 if __name__ == "__main__":

@@ -50,7 +50,6 @@ def parse() -> argparse.Namespace:
     add("--out", type=Path, metavar="PATH", help="write PATH.json and PATH.svg (default: build/fleet-CASE)")
     add("--replot", nargs="+", type=Path, metavar="JSON", help="measure nothing: print and plot these results")
     add("--keep", type=Path, metavar="DIR", help="keep the logs and the data there")
-    add("--or-skip", action="store_true", help="succeed if this machine cannot run the benchmark, as without root")
     options = parser.parse_args()
     options.out = options.out or Path("build", f"fleet-{options.case}")
     options.rates = options.rates and tuple(sorted(set(options.rates)))
@@ -91,7 +90,7 @@ def run(options: argparse.Namespace) -> bool:
                 measure(network, series, options)
             except (Absent, RuntimeError) as error:
                 series.error = str(error)
-                good &= isinstance(error, Absent) and (options.or_skip or system in PEERS)
+                good &= isinstance(error, Absent) and system in PEERS
         output(options, ".json").write_bytes(msgspec.json.format(msgspec.json.encode(results)))
     conclude(results, options)
     print(f"figures: {output(options, '.json')}")
@@ -138,7 +137,7 @@ def main() -> int:
     if options.replot:
         replot(options)
         return 0
-    return exit_status(lambda: run(options), or_skip=options.or_skip)
+    return exit_status(lambda: run(options))
 
 
 if __name__ == "__main__":

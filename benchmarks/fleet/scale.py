@@ -256,4 +256,4 @@ def parse() -> argparse.Namespace:
 
 if __name__ == "__main__":
     arguments = parse()
-    sys.exit(exit_status(lambda: run(arguments), or_skip=False))
+    sys.exit(exit_status(lambda: run(arguments)))

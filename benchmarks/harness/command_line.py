@@ -62,15 +62,15 @@ def _interrupt(*_: object) -> None:
     raise KeyboardInterrupt
 
 
-def exit_status(run: Callable[[], bool], *, or_skip: bool) -> int:
-    """``run`` returns whether all went well. ``or_skip``: it is no failure if it raises Absent."""
+def exit_status(run: Callable[[], bool]) -> int:
+    """``run`` returns whether all went well."""
     for number in STOP_SIGNALS:
         signal.signal(number, _interrupt)
     allow_open_files()
     try:
         return 0 if run() else 1
     except Absent as error:
-        print(f"{'skipped' if or_skip else 'cannot run'}: {error}", file=sys.stderr)
-        return 0 if or_skip else 1
+        print(f"cannot run: {error}", file=sys.stderr)
+        return 1
     except KeyboardInterrupt:
         return 130

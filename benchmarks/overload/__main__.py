@@ -57,7 +57,6 @@ def parse() -> argparse.Namespace:
     )
     add("--keep", type=Path, metavar="DIR", help="keep the logs, the data and every call there")
     add("--smoke", action="store_true", help="succeed even if a rule is missed: only check that the rows run")
-    add("--or-skip", action="store_true", help="succeed if this machine cannot run the benchmark, as without root")
     options = parser.parse_args()
     if unknown := [name for name in options.mixes if name not in MIXES]:
         parser.error(f"there is no mix {unknown[0]!r}: choose from {', '.join(MIXES)}")
@@ -92,7 +91,7 @@ def run(options: argparse.Namespace) -> bool:
                     good &= options.smoke or system != JUDGED or not rows[-1].misses
                 except (Absent, ClusterError, RuntimeError) as error:
                     rows.append(Row(name, SYSTEMS[system].name, times, {}, [], str(error)))
-                    good &= isinstance(error, Absent) and (options.or_skip or system != JUDGED)
+                    good &= isinstance(error, Absent) and system != JUDGED
             print_row(*rows[-1].cells())
     save(rows)
     return good
@@ -107,7 +106,7 @@ def save(rows: list[Row]) -> None:
 
 def main() -> int:
     options = parse()
-    return exit_status(lambda: run(options), or_skip=options.or_skip)
+    return exit_status(lambda: run(options))
 
 
 if __name__ == "__main__":
