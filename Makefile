@@ -23,7 +23,7 @@ PYTHON ?= $(firstword $(foreach python,python$(shell cat .python-version) python
 .PHONY: $(shell sed -n 's/^\([a-z][a-z0-9-]*\):.*/\1/p' $(MAKEFILE_LIST))
 
 help:
-	@awk -F ':.* ## ' '/^## / { print "\n" substr($$0, 4) } /^[a-z].* ## / { printf "  %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.* ## ' '/^## / { print "\n" substr($$0, 4) } /^[a-z].* ## / { printf "  %-20s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 ## Run a local cluster
 
@@ -108,11 +108,15 @@ clean: ## remove virtual environments, caches and build output; data directories
 
 MARKED := not slow and not long
 COVERED = COVERAGE_FILE=build/coverage/$@-$(firstword $(MARKED)) $(BIN)/pytest --cov --cov-report=
-# With ARGS, a part may select no test, for which pytest exits with 5.
-PART = $(if $(COVERAGE),$(COVERED),$(BIN)/pytest) -m "$(MARKED)" -rsfE --durations=8 $(1) $(ARGS) $(if $(ARGS),|| [ $$? = 5 ])
+# $(call PART,OPTIONS) runs pytest on the tests that MARKED selects.
+PART = $(if $(COVERAGE),$(COVERED),$(BIN)/pytest) -m "$(MARKED)" -rsfE --durations=8 $(1) $(ARGS)
 
 test: $(READY) postgresql ## all tests without a marker, in three parts: the next three targets
+ifeq ($(ARGS),)
 	@sh tools/beside.sh '$(MAKE) test-virtual-time' '$(MAKE) --keep-going test-untimed test-timed'
+else
+	$(call PART)
+endif
 
 # No delay can change these results, so they get the CPU time that the other parts leave, and may wait long for it.
 VIRTUAL_TIME := tests/simulation tests/unit/distribution_manager/core tests/unit/shadow_nodes/core
@@ -126,10 +130,11 @@ test-timed: $(READY) ## the tests that depend on timing
 
 # These tests often wait for processes, disks and timers. Their folders' order puts the longest files first.
 test-untimed: $(READY) postgresql ## all other tests; installs SQS clients into .pytest_cache
+	@$(INSTALL) rsync
 	$(call PART,-n 4 --dist loadfile --no-loadscope-reorder $(addprefix --ignore ,$(VIRTUAL_TIME) $(TIMED)))
 
 test-slow: $(READY) postgresql brokers ## the same three parts, for the tests marked "slow"
-	@$(INSTALL) pgbouncer prometheus
+	@$(INSTALL) pgbouncer prometheus faketime strace
 	@$(MAKE) test MARKED="slow and not long"
 
 test-quick: $(READY) postgresql ## only the unit tests of "make test"
@@ -143,31 +148,36 @@ coverage: $(READY) ## the branch coverage of "make test test-slow", within pytes
 # The other targets use the Python of .python-version. Applications may have a newer one.
 CLIENT_LIBRARIES := $(addprefix tests/integration/workers/test_,$(addsuffix .py,values lazy_annotations pydantic_models functions steps outcomes worker hooks)) \
 	$(addprefix tests/integration/contrib/test_,$(addsuffix .py,django celery))
-test-newest-python: .venv-3.15/.ready ## functions, workers, Django and Celery on Python 3.15; needs python3.15 or micromamba
+test-clients-315: .venv-3.15/.ready ## functions, workers, Django and Celery on Python 3.15; needs python3.15 or micromamba
 	.venv-3.15/bin/pytest -n 2 --dist loadfile -m "not long and not slow" -rsfE $(CLIENT_LIBRARIES) $(ARGS)
 
 ## The tests that CI leaves out
 
 # Together with .ci/run, these select each test once: see tests/unit/test_gates.py. The cheapest come first.
-REST := test-django test-s3 test-resends test-balancers bench-smoke test-image test-lowest test-kafka test-python315 \
+REST := test-django test-s3 test-resends test-balancers bench-smoke test-image test-lowest test-kafka test-315 \
 	test-console test-chart test-celery sim moves test-long test-long-simulation test-long-drills test-postgresql \
-	test-deployment test-production mutations
-test-rest: $(READY) ## all targets of this section, with a table of verdicts; takes hours, and resumes (REST="sim moves")
-	@$(BIN)/python tools/verdicts.py $(REST)
+	test-terraform test-production mutations
+# These use only virtual time, so they get the CPU time that the others leave.
+IDLE := test-long-simulation mutations moves
+VERDICTS := $(BIN)/python tools/verdicts.py
+test-rest: $(READY) ## these targets and bench-smoke, with a table of verdicts; takes hours, and resumes (REST="sim moves")
+	@sh tools/beside.sh '$(VERDICTS) run $(filter $(IDLE),$(REST))' '$(VERDICTS) run $(filter-out $(IDLE),$(REST))'
+	@$(VERDICTS) show $(REST)
 
 WITH_OWN_TARGET := deployment drills simulation \
 	$(addprefix integration/,console kafka conformance/clients/test_resends.py test_backup_in_minio.py)
-test-long: $(READY) long-programs ## the tests marked "long" that no other target runs
+test-long: $(READY) long-programs npm-packages ## the tests marked "long" that no other target runs
 	@$(INSTALL) postgresql-15 postgresql-newest
-	$(BIN)/pytest -n 2 --dist loadfile -m long $(addprefix --ignore tests/,$(WITH_OWN_TARGET)) -rsfE --durations=12 $(ARGS)
+	PATH="$(CURDIR)/tools/console/node_modules/.bin:$$PATH" $(BIN)/pytest -n 2 --dist loadfile -m long \
+		$(addprefix --ignore tests/,$(WITH_OWN_TARGET)) -rsfE --durations=12 $(ARGS)
 
 test-long-drills: $(READY) long-programs ## the drills marked "long", one at a time
 	$(BIN)/pytest -m long -rsfE --durations=12 tests/drills $(ARGS)
 
 test-long-simulation: $(READY) ## the kept plans and fixed seeds that CI leaves out
-	$(BIN)/pytest -n $(JOBS) --dist worksteal -m long -rsfE tests/simulation $(ARGS)
+	$(BIN)/pytest -n $(JOBS) --dist worksteal --timeout 7200 -m long -rsfE tests/simulation $(ARGS)
 
-test-python315: .venv-3.15/.ready ## make test on Python 3.15, without the learned forecast
+test-315: .venv-3.15/.ready ## make test on Python 3.15, without the learned forecast
 	$(MAKE) test VENV=.venv-3.15
 
 mutations: $(READY) ## plant known bugs, which the simulation or a test must find (JOBS=2)
@@ -212,31 +222,31 @@ test-celery: .venv-celery/.ready ## kombu's and Celery's own test suites, with S
 test-django: .venv-django/.ready ## the Django task backend on Django 5, with the backport
 	.venv-django/bin/pytest --confcutdir tests/integration/contrib -rsfE tests/integration/contrib/test_django.py $(ARGS)
 
+LOWEST = PYTHONTZPATH= PATH="$(CURDIR)/.venv-lowest/bin:$$PATH" .venv-lowest/bin/pytest -rsfE -W ignore::DeprecationWarning
 test-lowest: .venv-lowest/.ready postgresql brokers ## selected tests with the lowest allowed version of every dependency; needs Python 3.14
-	PYTHONTZPATH= PATH="$(CURDIR)/.venv-lowest/bin:$$PATH" .venv-lowest/bin/pytest -rsfE -k "not long or kafka" \
-		-W ignore::DeprecationWarning $$(sed 's/#.*//' tests/lowest.txt) $(ARGS)
+	$(LOWEST) -m "not long" $$(sed 's/#.*//' tests/lowest.txt) $(ARGS)
+	$(LOWEST) tests/integration/kafka/test_bridge.py::test_odd_records_come_back_as_they_were
 
 test-balancers: $(READY) ## HAProxy, nginx and keepalived in front of managers
 	@$(INSTALL) haproxy nginx keepalived ip curl
 	$(BIN)/pytest -rs tests/deployment/test_balancers.py $(ARGS)
 
-test-console: $(READY) ## the console in headless Chromium and Firefox (ARGS=--screenshots=DIR saves every page)
-	@$(INSTALL) chromium firefox-esr npm
+test-console: $(READY) npm-packages ## the console in headless Chromium and Firefox (ARGS=--screenshots=DIR saves every page)
+	@$(INSTALL) chromium firefox-esr
 	@$(call pip,$(VENV)) --group browser
-	@cd tools/console && npm ci --silent --ignore-scripts
 	$(BIN)/pytest -rs --durations=3 tests/integration/console $(ARGS)
 
 CHART_PATH := PATH="$(CURDIR)/.kubernetes/bin:$(CURDIR)/$(BIN):$$PATH"
 test-chart: $(READY) chart-programs postgresql ## lint, install and upgrade the Helm chart on a real Kubernetes control plane
 	$(CHART_PATH) $(BIN)/pytest -rs --durations=3 tests/deployment/chart $(ARGS)
 
-test-deployment: $(READY) chart-programs postgresql ## terraform/ on local test machines
+test-terraform: $(READY) chart-programs postgresql ## terraform/ on local test machines
 	@$(INSTALL) mkfs.xfs
 	$(CHART_PATH) $(BIN)/pytest -rs $(addprefix tests/deployment/,test_aws.py test_aws_small.py test_examples.py) $(ARGS)
 
 # Skipped without root on Debian. It installs packages only inside its machines.
 test-production: $(READY) ## follow docs/production.md and docs/init.md on local test machines; 45 minutes
-	@$(INSTALL) mmdebstrap ip
+	@$(INSTALL) mmdebstrap ip ssh-keygen
 	$(BIN)/pytest -m long -rs -n 2 --dist loadfile $(addprefix tests/deployment/,test_lifetime.py test_production.py test_maintenance.py) $(ARGS)
 
 test-image: $(READY) ## build the container image, and run a manager and a node from it; needs root
@@ -255,16 +265,17 @@ bench: $(BENCH_READY) postgresql ## compare with NATS, RabbitMQ, moto and minima
 bench-quick: $(BENCH_READY) postgresql ## a short comparison; 3 minutes
 	$(BENCH_BIN)/python -m benchmarks.compare --quick $(ARGS)
 
-bench-smoke: $(BENCH_READY) ## only check that the benchmarks run; part of test-rest
+bench-smoke: $(BENCH_READY) ## only check that the main benchmarks run; needs root
+	@$(INSTALL) ip
 	$(BENCH_BIN)/python -m benchmarks.compare --smoke
 	$(BENCH_BIN)/python -m benchmarks.many_queues --queues 20 create use memory
 	$(BENCH_BIN)/python -m benchmarks.depth --messages 2000 --operations 64
-	$(BENCH_BIN)/python -m benchmarks.failover --systems shadowq --rows dark --runs 1 --fault-s 1 --or-skip
-	$(BENCH_BIN)/python -m benchmarks.overload link-small --loads 2 --seconds 1 --smoke --or-skip
+	$(BENCH_BIN)/python -m benchmarks.failover --systems shadowq --rows dark --runs 1 --fault-s 1
+	$(BENCH_BIN)/python -m benchmarks.overload link-small --loads 2 --seconds 1 --smoke
 	$(BENCH_BIN)/python -m benchmarks.fleet --systems shadowq --queues 6 --consumers 30 --rates 20 --seconds 1 \
-		--out build/fleet-smoke --or-skip
+		--out build/fleet-smoke
 	$(BENCH_BIN)/python -m benchmarks.instructions --smoke
-	$(BENCH_BIN)/python -m benchmarks.topics --latency-rates 4 --cpu-rates 4 --rounds 1 --seconds 1 --or-skip
+	$(BENCH_BIN)/python -m benchmarks.topics --latency-rates 4 --cpu-rates 4 --rounds 1 --seconds 1
 	$(BENCH_BIN)/python -m benchmarks.features --smoke
 
 bench-failover: $(BENCH_READY) ## worst latency when a region fails, against NATS and RabbitMQ; needs root (ARGS=--help)
@@ -321,7 +332,11 @@ brokers: $(READY)
 	@[ -d .brokers ] || $(call pip,$(VENV)) --target .brokers --group brokers || echo "brokers: not installed"
 
 long-programs: postgresql brokers
-	@$(INSTALL) prometheus prometheus-alertmanager faketime haproxy nginx ip curl pgbouncer
+	@$(INSTALL) prometheus prometheus-alertmanager faketime haproxy nginx ip curl pgbouncer strace tmux
+
+npm-packages:
+	@$(INSTALL) npm
+	@cd tools/console && npm ci --silent --ignore-scripts
 
 chart-programs:
 	@$(INSTALL) kubernetes promtool ip
@@ -333,6 +348,7 @@ pip = $(1)/bin/python -m pip install --quiet --constraint $(1)/constraints.txt
 
 # $(call environment,PYTHON,PIP_OPTIONS) fills the target's directory.
 # Its pip.conf pins the tools that build packages, also for the tests that build some.
+# The egg-info stays out of the root, where pytest would find it and rewrite the assertions of every module of this plugin.
 define environment
 @[ "$(PYTHON)" != no-python ] || \
 	{ echo "Python 3.14 or newer is needed: install it, or name it: make PYTHON=/path/to/python3" >&2; exit 1; }
@@ -341,7 +357,8 @@ define environment
 @awk -F '"' '/^name = / { name = $$2 } /^version = "/ { print name "==" $$2 }' uv.lock >$(@D)/constraints.txt
 @$(call pip,$(@D)) pip
 @printf '[global]\nbuild-constraint = file://%s\n' "$$(echo "$(CURDIR)/$(@D)" | sed 's/ /%20/g')/constraints.txt" >$(@D)/pip.conf
-@$(call pip,$(@D)) $(2)
+@printf '[egg_info]\negg_base = %s\n' "$(CURDIR)/$(@D)" >$(@D)/setup.cfg
+@DIST_EXTRA_CONFIG="$(CURDIR)/$(@D)/setup.cfg" $(call pip,$(@D)) $(2)
 endef
 
 .venv/.ready: pyproject.toml uv.lock

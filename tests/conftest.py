@@ -91,11 +91,17 @@ def pytest_runtest_teardown(item: pytest.Function, nextitem: pytest.Item | None)
             pytest.fail(f"this file has leaked: {[str(leak.message) for leak in leaks]}", pytrace=False)
 
 
+def _is_required(item: pytest.Item) -> bool:
+    if item.get_closest_marker("long"):
+        return "TEST_REST" in os.environ
+    return bool(os.environ.get("CI")) and any(is_case_of(item.nodeid, gate) for gate in gates())
+
+
 @pytest.hookimpl(wrapper=True, tryfirst=True)
-def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     report = yield
-    if report.skipped and os.environ.get("CI") and any(is_case_of(report.nodeid, gate) for gate in gates()):
-        report.outcome, report.longrepr = "failed", f"CI must run this test (CONTRIBUTING.md): {report.longrepr}"
+    if report.skipped and _is_required(item):
+        report.outcome, report.longrepr = "failed", f"this test must run here (CONTRIBUTING.md): {report.longrepr}"
         vars(report).pop("wasxfail", None)  # or pytest would not count the failure
     return report
 

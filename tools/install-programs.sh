@@ -4,7 +4,7 @@
 #   install-programs.sh NAME...     from the repository's root; the names are listed below
 #
 # A program that cannot be installed is reported, and is no error: the tests that need it are skipped.
-# Debian's packages are pinned by its release. What CI takes from conda-forge is pinned here.
+# Debian's release fixes the versions of its packages. From conda-forge, CI takes only Python, if the machine lacks it.
 set -u
 
 # debian PROGRAM PACKAGE: needs root and apt-get.
@@ -36,11 +36,13 @@ lists_updated=
 for name in "$@"; do
     case $name in
         chromium | curl | faketime | firefox-esr | haproxy | keepalived | nginx | npm | prometheus | \
-            prometheus-alertmanager | buildah | mmdebstrap | pgbouncer | podman | redis-server | runc | valgrind | wrk)
+            prometheus-alertmanager | buildah | mmdebstrap | pgbouncer | podman | redis-server | rsync | runc | \
+            strace | tmux | valgrind | wrk)
             debian "$name" "$name" ;;
         cc) debian cc gcc && libraries libc6-dev ;;
         ip) debian ip iproute2 ;;
         mkfs.xfs) debian mkfs.xfs xfsprogs ;;
+        ssh-keygen) debian ssh-keygen openssh-client ;;
         promtool) debian promtool prometheus ;;
         postgresql) ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 || debian initdb postgresql ;;
         postgresql-15) conda_forge .postgresql/15 initdb postgresql=15 ;;

@@ -44,7 +44,7 @@ def selected(suite: dict[str, list[str]], targets: str) -> Iterator[str]:
         parser.add_argument(option, default="True")
     done = run("make", "--dry-run", *targets.split(), "COVERAGE=")
     assert done.returncode == 0, done.stderr
-    for line in re.findall(r"\.venv/bin/pytest (?!.*--on-postgresql)(.+)", done.stdout):
+    for line in re.findall(r"\.venv/bin/pytest (?!.*--on-postgresql)(.+)", done.stdout.replace("\\\n", "")):
         options = parser.parse_args(shlex.split(line))
         expression = compile(options.m, "-m", "eval")
         inside, ignored = (tuple(map("".join, product(some, ("/", "::")))) for some in (options.paths, options.ignore))
@@ -72,7 +72,7 @@ def test_ci_selects_every_case_of_every_gate(suite: dict[str, list[str]]) -> Non
 
 @pytest.mark.slow
 def test_ci_and_the_rest_select_every_test_once(suite: dict[str, list[str]]) -> None:
-    (rest,) = re.findall(r"verdicts.py (.+)", run("make", "--dry-run", "test-rest").stdout)
+    (rest,) = re.findall(r"verdicts.py show (.+)", run("make", "--dry-run", "test-rest").stdout)
     runs = Counter([*selected(suite, targets_of_ci()), *selected(suite, rest)])
     assert {test: runs[test] for test in suite if runs[test] != 1} == {}
 
@@ -83,6 +83,16 @@ def test_a_skipped_gate_fails_in_ci(tmp_path: Path) -> None:
     (file := tmp_path / path).parent.mkdir(parents=True)
     file.write_text(f"import pytest\ndef {name}(): pytest.skip()\ndef {name}_too(): pytest.skip()\n")
     done = run(sys.executable, "-m", "pytest", "-p", "tests.conftest", cwd=tmp_path, CI="true", PYTHONPATH=str(ROOT))
+    assert (done.returncode, "1 failed, 1 skipped" in done.stdout) == (1, True), done.stdout
+
+
+@pytest.mark.slow
+def test_a_skipped_long_test_fails_in_the_rest(tmp_path: Path) -> None:
+    skips = "import pytest\n@pytest.mark.long\ndef test_long(): pytest.skip()\ndef test_short(): pytest.skip()\n"
+    (tmp_path / "test_skips.py").write_text(skips)
+    done = run(
+        sys.executable, "-m", "pytest", "-p", "tests.conftest", cwd=tmp_path, TEST_REST="1", PYTHONPATH=str(ROOT)
+    )
     assert (done.returncode, "1 failed, 1 skipped" in done.stdout) == (1, True), done.stdout
 
 
