@@ -6,10 +6,17 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
+from hypothesis import HealthCheck, settings
 
 from shadowq.net.name_resolution import Resolver
 from shadowq_tools.cli.cluster_selection import CONTEXT_VARIABLE, VARIABLES
 from tests.dns_server import DnsServer
+
+# Hypothesis behaves as it does in CI. Otherwise an example fails after 200 ms, and each run tries other examples.
+settings.register_profile(
+    "gate", deadline=None, derandomize=True, database=None, suppress_health_check=[HealthCheck.too_slow]
+)
+settings.load_profile("gate")
 
 
 @pytest.fixture
