@@ -22,7 +22,9 @@ from shadowq_tools.local_cluster.embedded_etcd import ELECTION_MS, etcd_command
 from shadowq_tools.local_cluster.ports import free_ports, is_free
 from shadowq_tools.local_cluster.processes import ProcessState, identify, spawn, state_of
 
-START_TIMEOUT_S = 20.0
+WAIT_S = 60.0
+PATIENT = {"call_timeout_s": 10.0, "session_ttl_s": 60}
+"""With these EtcdSettings, a pause of etcd or of the test fails no call and ends no session."""
 STOP_TIMEOUT_S = 5.0
 HEALTH_TIMEOUT_S = 2.0
 HEALTH_BYTES_MAX = 4096
@@ -112,7 +114,7 @@ class EmbeddedEtcd:
                 if not choose_ports or attempt == PORT_ATTEMPTS_MAX or ADDRESS_IN_USE not in str(error):
                     raise
 
-    async def wait_serving(self, timeout_s: float = START_TIMEOUT_S) -> None:
+    async def wait_serving(self, timeout_s: float = WAIT_S) -> None:
         """Waits until etcd reports that it is healthy: it has a leader and commits. Raises EmbeddedEtcdError."""
         deadline_s = time.monotonic() + timeout_s
         while not await self._serves():

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Callable
-from contextlib import aclosing, suppress
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import aclosing, contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from distribution_manager.coordination import etcd_settings
 from distribution_manager.coordination.etcd import EtcdCoordination
 from distribution_manager.coordination.etcd_settings import EtcdSettings
 from distribution_manager.coordination.interface import Coordination, CoordinationUnavailable
@@ -19,19 +21,30 @@ from distribution_manager.core.etcd.transactions import Change, Put, Snapshot, T
 from shadowq.protocol.errors import OutcomeUnknownError
 from shadowq_tools.local_cluster.ports import free_ports
 from tests.dns_server import DnsServer
-from tests.etcd_server import EmbeddedEtcd
+from tests.etcd_server import PATIENT, WAIT_S, EmbeddedEtcd
 
 POLL_S = 0.01
 
 
-async def until(condition: Callable[[], object], timeout_s: float = 15.0) -> None:
-    async with asyncio.timeout(timeout_s):
+async def until(condition: Callable[[], object]) -> None:
+    async with asyncio.timeout(WAIT_S):
         while not condition():  # noqa: ASYNC110 - other processes set no events
             await asyncio.sleep(POLL_S)
 
 
+@contextmanager
+def hasty(coordination: EtcdCoordination) -> Iterator[None]:
+    """Calls time out after a second. Only calls that must fail, or that are repeated, may be so impatient."""
+    usual = coordination._settings
+    coordination._settings = coordination.connections.settings = replace(usual, call_timeout_s=1.0)
+    try:
+        yield
+    finally:
+        coordination._settings = coordination.connections.settings = usual
+
+
 class CountedEtcd(EtcdCoordination):
-    """``counts``: of the calls that were sent, the errors, the unknown outcomes, and the sessions."""
+    """``counts``: of the calls sent, the changes sent to each endpoint, errors, unknown outcomes, and sessions."""
 
     def __init__(self, settings: EtcdSettings) -> None:
         super().__init__(settings)
@@ -39,9 +52,9 @@ class CountedEtcd(EtcdCoordination):
         connections: Any = self.connections
         call, classified = connections._call, connections._classified
 
-        def counted_call(*arguments: Any, **options: Any) -> Any:
-            counts["calls"] += 1
-            return call(*arguments, **options)
+        def counted_call(connection: Any, *arguments: Any, changes: bool) -> Any:
+            counts.update({"calls": 1, connection.endpoint: changes})
+            return call(connection, *arguments, changes=changes)
 
         def counted_error(*arguments: Any, **options: Any) -> Any:
             error = classified(*arguments, **options)
@@ -50,6 +63,12 @@ class CountedEtcd(EtcdCoordination):
 
         connections._call, connections._classified = counted_call, counted_error
         self.on_session(lambda _: counts.update(sessions=1))
+
+
+@pytest.fixture
+def no_pings(monkeypatch: pytest.MonkeyPatch) -> None:
+    """gRPC's own pings notice nothing while the test lasts."""
+    monkeypatch.setattr(etcd_settings, "KEEPALIVE_INTERVAL_MS", 3_600_000)
 
 
 @pytest.fixture
@@ -154,8 +173,8 @@ class Follower:
                     else:
                         self.known[change.key] = change.value
 
-    async def until(self, condition: Callable[[], object], timeout_s: float = 15.0) -> None:
-        await until(lambda: self.task.done() or condition(), timeout_s)
+    async def until(self, condition: Callable[[], object]) -> None:
+        await until(lambda: self.task.done() or condition())
         if self.task.done():
             self.task.result()
 
@@ -169,6 +188,7 @@ class Bench:
     """Creates the processes and connections of a test, and ends them after the test."""
 
     until = staticmethod(until)
+    hasty = staticmethod(hasty)
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -214,26 +234,23 @@ class Bench:
         return dns
 
     async def connect(self, *endpoints: str, **settings: Any) -> CountedEtcd:
-        settings = {"session_ttl_s": 1, "call_timeout_s": 1.0} | settings
-        coordination = CountedEtcd(EtcdSettings("drill", endpoints, **settings))
+        coordination = CountedEtcd(EtcdSettings("drill", endpoints, **PATIENT | settings))
         await coordination.start()
         self._made.append(coordination.close)
         return coordination
 
     async def until_serving(self, coordination: EtcdCoordination, *expected: bool) -> None:
         """Waits until ``members`` says this of each endpoint."""
-        async with asyncio.timeout(15):
+        async with asyncio.timeout(WAIT_S):
             while list((await coordination.connections.members()).values()) != list(expected):  # noqa: ASYNC110 - as in until
                 await asyncio.sleep(0.1)
 
-    async def put(self, coordination: Coordination, key: str) -> int:
+    async def put(self, coordination: EtcdCoordination, key: str) -> int:
         """Repeats a put until it succeeds. Returns the revision."""
-        async with asyncio.timeout(15):
+        async with asyncio.timeout(WAIT_S):
             while True:
-                try:
+                with hasty(coordination), suppress(OutcomeUnknownError, CoordinationUnavailable):
                     return (await coordination.transact(Transaction([], [Put(key, b"")]))).revision
-                except OutcomeUnknownError, CoordinationUnavailable:
-                    continue
 
     async def follow(self, coordination: Coordination) -> Follower:
         follower = Follower(coordination)

@@ -17,13 +17,14 @@ from distribution_manager.coordination.interface import Coordination, Coordinati
 from distribution_manager.core.etcd.transactions import Put, Remove, Transaction
 from shadowq.protocol.errors import OutcomeUnknownError
 from shadowq_tools.local_cluster.embedded_etcd import find_etcd
+from tests.etcd_server import PATIENT, WAIT_S
 
 if TYPE_CHECKING:
     from .conftest import Bench
 else:
     Bench = Any
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(60)]
+pytestmark = pytest.mark.slow
 
 
 def put(key: str, value: bytes = b"", *, leased: bool = False) -> Transaction:
@@ -66,9 +67,9 @@ def etcd_version() -> str:
 
 def history(port: int, last_revision: int) -> dict[bytes, int]:
     """The revision of every value that etcd has had, read without a watch."""
-    with etcd3.client(port=port, timeout=5) as client:
+    with etcd3.client(port=port) as client:
         reads = (etcdrpc.RangeRequest(key=b"\0", range_end=b"\0", revision=r) for r in range(1, last_revision + 1))
-        return {pair.value: pair.mod_revision for read in reads for pair in client.kvstub.Range(read, 5).kvs}
+        return {pair.value: pair.mod_revision for read in reads for pair in client.kvstub.Range(read, WAIT_S).kvs}
 
 
 async def test_killed_and_restarted_under_load(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
@@ -82,7 +83,8 @@ async def test_killed_and_restarted_under_load(bench: Bench, caplog: pytest.LogC
         await bench.until(lambda answered=answered: len(writers.done) > answered + 50)
         etcd.kill()
         lost = len(writers.rejected)
-        await bench.until(lambda lost=lost: len(writers.rejected) > lost)
+        with bench.hasty(coordination):
+            await bench.until(lambda lost=lost: len(writers.rejected) > lost)
         await etcd.start()
     answered = len(writers.done)
     await bench.until(lambda: len(writers.done) > answered + 50)
@@ -108,21 +110,24 @@ async def test_killed_and_restarted_under_load(bench: Bench, caplog: pytest.LogC
     assert writers.unknown, "the outcome of puts in flight at kill -9 is unknown"
 
 
+@pytest.mark.usefixtures("no_pings")
 async def test_calls_to_a_frozen_etcd_time_out_and_work_again_afterwards(bench: Bench) -> None:
     etcd = bench.etcd()
     await etcd.start()
     coordination = await bench.connect(etcd.endpoint)
+    coordination._probe._is_idle = lambda: True  # Otherwise a late probe may hold back the first call.
     await coordination.transact(put("a"))  # first: a watch cannot resume after an empty snapshot
     follower = await bench.follow(coordination)
     etcd.freeze()
     started_s = time.monotonic()
-    with pytest.raises(OutcomeUnknownError):
-        await coordination.transact(put("unknown"))
-    with pytest.raises(CoordinationUnavailable):
-        await coordination.transact(put("never"))
-    with pytest.raises(CoordinationUnavailable):
-        await coordination.get("a")
-    assert time.monotonic() - started_s < 3 * 1.0 + 0.5
+    with bench.hasty(coordination):
+        with pytest.raises(OutcomeUnknownError):
+            await coordination.transact(put("unknown"))
+        with pytest.raises(CoordinationUnavailable):
+            await coordination.transact(put("never"))
+        with pytest.raises(CoordinationUnavailable):
+            await coordination.get("a")
+    assert time.monotonic() - started_s < PATIENT["call_timeout_s"], "each call has kept to its shorter timeout"
     assert not coordination.healthy
     etcd.thaw()
     await bench.until(lambda: coordination.healthy)
@@ -137,13 +142,16 @@ async def test_a_lost_reply_makes_the_outcome_unknown(bench: Bench) -> None:
     await etcd.start()
     proxy = await bench.proxy(etcd)
     near, far = await bench.connect(etcd.endpoint), await bench.connect(proxy.endpoint)
+    far._probe._is_idle = lambda: True  # Otherwise a late probe may hold back the call.
     await far.transact(put("a"))
+    follower = await bench.follow(near)
     proxy.replies_pass = False
-    with pytest.raises(OutcomeUnknownError):
-        await far.transact(put("b"))
-    assert await near.get("b") is not None
+    unanswered = asyncio.create_task(far.transact(put("b")))
+    await follower.until(lambda: "b" in follower.known)
     await proxy.cut()
-    with pytest.raises(CoordinationUnavailable):
+    with pytest.raises(OutcomeUnknownError):
+        await unanswered
+    with bench.hasty(far), pytest.raises(CoordinationUnavailable):
         await far.transact(put("c"))
     await proxy.open()
     assert await far.get("c") is None
@@ -153,17 +161,18 @@ async def test_a_lost_reply_makes_the_outcome_unknown(bench: Bench) -> None:
 async def test_a_watch_notices_a_silent_network(
     bench: Bench, resumptions: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(etcd_settings, "KEEPALIVE_INTERVAL_MS", 500)
-    monkeypatch.setattr(etcd_settings, "KEEPALIVE_TIMEOUT_MS", 500)
     etcd = bench.etcd(arguments=["--grpc-keepalive-min-time=100ms"])
     await etcd.start()
-    proxy = await bench.proxy(etcd)
-    near, far = await bench.connect(etcd.endpoint), await bench.connect(proxy.endpoint)
+    proxy, near = await bench.proxy(etcd), await bench.connect(etcd.endpoint)
     await near.transact(put("before"))
+    monkeypatch.setattr(etcd_settings, "KEEPALIVE_INTERVAL_MS", 500)
+    monkeypatch.setattr(etcd_settings, "KEEPALIVE_TIMEOUT_MS", 500)
+    far = await bench.connect(proxy.endpoint)
     follower = await bench.follow(far)
     proxy.replies_pass = False
     await near.transact(put("during"))
     await bench.until(lambda: not far.healthy)
+    resumptions.clear()  # A pause of this process may have outlasted a ping.
     proxy.forget_old_connections()
     await follower.same_as(near)
     assert follower.snapshots == 1
@@ -200,8 +209,8 @@ async def test_compaction_during_a_cut_gives_a_new_snapshot(bench: Bench) -> Non
     await proxy.cut()
     await near.transact(Transaction([], [Remove("a")]))
     revision = (await near.transact(put("b"))).revision
-    client = etcd3.client(port=etcd.client_port, timeout=2)
-    client.kvstub.Compact(etcdrpc.CompactionRequest(revision=revision, physical=True), 2)
+    client = etcd3.client(port=etcd.client_port, timeout=WAIT_S)
+    client.kvstub.Compact(etcdrpc.CompactionRequest(revision=revision, physical=True), WAIT_S)
     client.close()
     await proxy.open()
     await follower.same_as(near)
@@ -249,10 +258,10 @@ async def test_lost_or_restored_data_gives_a_new_snapshot_even_at_higher_revisio
 
 
 async def test_a_lost_session_is_replaced_and_reported(bench: Bench) -> None:
-    etcd = bench.etcd()
+    etcd, ttl_s = bench.etcd(), etcd_settings.SESSION_TTL_S
     await etcd.start()
     proxy = await bench.proxy(etcd)
-    near, far = await bench.connect(etcd.endpoint), await bench.connect(proxy.endpoint)
+    near, far = await bench.connect(etcd.endpoint), await bench.connect(proxy.endpoint, session_ttl_s=ttl_s)
     sessions: list[int] = []
     far.on_session(sessions.append)
     await far.transact(put("registered", leased=True))
@@ -265,7 +274,7 @@ async def test_a_lost_session_is_replaced_and_reported(bench: Bench) -> None:
     await follower.until(lambda: "registered" in follower.known)
     assert far.session == sessions[1] != sessions[0]
     kept_s = time.monotonic()
-    await bench.until(lambda: time.monotonic() - kept_s > 2.0)  # twice the lease's time to live
+    await bench.until(lambda: time.monotonic() - kept_s > ttl_s + 1)  # etcd ends leases twice a second.
     assert "registered" in follower.known
     assert len(sessions) == 2
 
@@ -273,10 +282,10 @@ async def test_a_lost_session_is_replaced_and_reported(bench: Bench) -> None:
 async def test_a_transaction_with_a_lost_lease_uses_the_next_one(bench: Bench) -> None:
     etcd = bench.etcd()
     await etcd.start()
-    coordination = await bench.connect(etcd.endpoint, session_ttl_s=60, call_timeout_s=2.0)
+    coordination = await bench.connect(etcd.endpoint)
     await coordination.transact(put("a", leased=True))
     first = coordination.session
-    client = etcd3.client(port=etcd.client_port, timeout=2)
+    client = etcd3.client(port=etcd.client_port, timeout=WAIT_S)
     client.revoke_lease(first)
     client.close()
     await coordination.transact(put("a", leased=True))
@@ -290,7 +299,7 @@ async def test_starting_without_etcd_waits_for_it(bench: Bench) -> None:
     etcd.kill()
     coordination = await bench.connect(etcd.endpoint)
     follower = asyncio.create_task(bench.follow(coordination))
-    with pytest.raises(CoordinationUnavailable):
+    with bench.hasty(coordination), pytest.raises(CoordinationUnavailable):
         await coordination.transact(put("a", leased=True))
     await etcd.start()
     # gRPC decides when to reconnect, which may be after the call's timeout

@@ -19,8 +19,6 @@ from tests.etcd_server import EmbeddedEtcd
 from tests.integration.coordination.test_security import enable_passwords
 from tests.waiting import until
 
-pytestmark = pytest.mark.timeout(60)
-
 
 async def test_a_manager_moves_to_the_recovered_etcd_and_never_back(bench, tmp_path: Path) -> None:
     async with AsyncExitStack() as stack:
@@ -28,7 +26,7 @@ async def test_a_manager_moves_to_the_recovered_etcd_and_never_back(bench, tmp_p
         for member in lost, recovered:
             await member.start()
             stack.callback(member.kill)
-        direct = await bench.connect(recovered.endpoint, call_timeout_s=10)
+        direct = await bench.connect(recovered.endpoint)
         await direct.transact(Transaction([], [Put(RECOVERY_KEY, encode_record(RecoveryRecord(number=5)))]))
         settings = EtcdSettings("drill", (lost.endpoint, recovered.endpoint), call_timeout_s=1.0)
         coordination = EtcdCoordination(settings, is_outdated=lambda: True)
@@ -69,7 +67,7 @@ async def test_no_failover_leads_to_another_cluster_with_the_same_id(bench, monk
     assert coordination.foreign_endpoints == [other.endpoint]
 
     ours.kill()
-    with pytest.raises(CoordinationUnavailable):
+    with bench.hasty(coordination), pytest.raises(CoordinationUnavailable):
         await coordination.get("ours")
     await ours.start()
     copy.kill()

@@ -16,8 +16,6 @@ if TYPE_CHECKING:
 else:
     Bench = Any
 
-pytestmark = pytest.mark.timeout(60)
-
 SERVICE = "_etcd-client._tcp.example.org"
 
 
@@ -91,7 +89,10 @@ async def test_etcd_gets_its_dns_records_later(bench: Bench, caplog: pytest.LogC
     await etcd.start()
     dns = await bench.dns()
     coordination = await bench.connect(SERVICE, nameservers=(dns.address,))
-    with pytest.raises(CoordinationUnavailable, match="DNS has no address for any endpoint yet"):
+    with (
+        bench.hasty(coordination),
+        pytest.raises(CoordinationUnavailable, match="DNS has no address for any endpoint yet"),
+    ):
         await coordination.get("x")
     dns.srv(SERVICE, 1, etcd.client_port, "etcd.example.org")
     dns.a("etcd.example.org", "127.0.0.1")

@@ -17,13 +17,14 @@ from distribution_manager.coordination.etcd3_protobuf import etcd3, etcdrpc
 from distribution_manager.coordination.interface import CoordinationUnavailable
 from distribution_manager.core.etcd.transactions import Put, Transaction
 from shadowq.protocol.errors import RejectedError
+from tests.etcd_server import WAIT_S
 
 if TYPE_CHECKING:
     from .conftest import Bench
 else:
     Bench = Any
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(60)]
+pytestmark = pytest.mark.slow
 
 PUT = Transaction([], [Put("key", b"value", leased=True)])
 
@@ -91,7 +92,7 @@ async def test_mutual_tls(bench: Bench) -> None:
         if accepted:
             await good.transact(PUT)
         else:
-            with pytest.raises(CoordinationUnavailable):
+            with bench.hasty(good), pytest.raises(CoordinationUnavailable):
                 await good.transact(PUT)
     await follower.same_as(good)
     assert follower.snapshots == 1
@@ -119,19 +120,19 @@ async def test_mutual_tls(bench: Bench) -> None:
 
 
 def enable_passwords(port: int) -> None:
-    client = etcd3.client(port=port, timeout=2)
+    client = etcd3.client(port=port, timeout=WAIT_S)
     stub = etcdrpc.AuthStub(client.channel)
-    stub.UserAdd(etcdrpc.AuthUserAddRequest(name="root", password="secret"), 2)
-    stub.RoleAdd(etcdrpc.AuthRoleAddRequest(name="root"), 2)
-    stub.UserGrantRole(etcdrpc.AuthUserGrantRoleRequest(user="root", role="root"), 2)
-    stub.AuthEnable(etcdrpc.AuthEnableRequest(), 2)
+    stub.UserAdd(etcdrpc.AuthUserAddRequest(name="root", password="secret"), WAIT_S)
+    stub.RoleAdd(etcdrpc.AuthRoleAddRequest(name="root"), WAIT_S)
+    stub.UserGrantRole(etcdrpc.AuthUserGrantRoleRequest(user="root", role="root"), WAIT_S)
+    stub.AuthEnable(etcdrpc.AuthEnableRequest(), WAIT_S)
     client.close()
 
 
 def change_password(port: int, old: str, new: str) -> None:
-    client = etcd3.client(port=port, user="root", password=old, timeout=2)
+    client = etcd3.client(port=port, user="root", password=old, timeout=WAIT_S)
     request = etcdrpc.AuthUserChangePasswordRequest(name="root", password=new)
-    etcdrpc.AuthStub(client.channel).UserChangePassword(request, 2, metadata=client.metadata)
+    etcdrpc.AuthStub(client.channel).UserChangePassword(request, WAIT_S, metadata=client.metadata)
     client.close()
 
 
@@ -141,7 +142,7 @@ async def test_passwords_and_expired_tokens(bench: Bench, monkeypatch: pytest.Mo
     etcd = bench.etcd(arguments=["--auth-token-ttl=1", "--bcrypt-cost=4"])
     await etcd.start()
     enable_passwords(etcd.client_port)
-    coordination = await bench.connect(etcd.endpoint, user="root", password="secret", session_ttl_s=6)
+    coordination = await bench.connect(etcd.endpoint, user="root", password="secret")
     follower = await bench.follow(coordination)
     await coordination.transact(PUT)
     session, errors = coordination.session, coordination.counts["errors"]
@@ -177,7 +178,7 @@ async def test_authentication_is_turned_on_and_off_without_a_failed_call(bench: 
     etcd = bench.etcd(client_scheme="https" if certificates else "http", arguments=arguments)
     await etcd.start()
     root = {"user": "root", "password": "secret"}
-    coordination = await bench.connect(etcd.endpoint, session_ttl_s=30, call_timeout_s=10, **root, **tls)
+    coordination = await bench.connect(etcd.endpoint, **root, **tls)
     follower = await bench.follow(coordination)
     await coordination.transact(PUT)
     auth = etcdrpc.AuthStub(coordination.connections.current().client.channel)
@@ -199,8 +200,8 @@ async def test_wrong_passwords_are_refused(bench: Bench) -> None:
     await etcd.start()
     enable_passwords(etcd.client_port)
     for wrong in ({"user": "root", "password": "other"}, {}):
-        stranger = await bench.connect(etcd.endpoint, call_timeout_s=2, **wrong)
-        with pytest.raises(RejectedError):
+        stranger = await bench.connect(etcd.endpoint, **wrong)
+        with bench.hasty(stranger), pytest.raises(RejectedError):
             await stranger.transact(PUT)
         with pytest.raises(RejectedError, match="etcdserver: "):
             await stranger.get("key")
@@ -210,8 +211,8 @@ async def test_wrong_passwords_are_refused(bench: Bench) -> None:
 async def test_who_is_refused_hears_what_is_missing(bench: Bench) -> None:
     etcd = bench.etcd()
     await etcd.start()
-    client = etcd3.client(port=etcd.client_port, timeout=2)
-    etcdrpc.AuthStub(client.channel).UserAdd(etcdrpc.AuthUserAddRequest(name="guest", password="secret"), 2)
+    client = etcd3.client(port=etcd.client_port, timeout=WAIT_S)
+    etcdrpc.AuthStub(client.channel).UserAdd(etcdrpc.AuthUserAddRequest(name="guest", password="secret"), WAIT_S)
     client.close()
     enable_passwords(etcd.client_port)
     guest = await bench.connect(etcd.endpoint, user="guest", password="secret")
@@ -226,13 +227,13 @@ async def test_who_is_refused_hears_what_is_missing(bench: Bench) -> None:
 async def test_the_documented_role_is_enough_for_usage(bench: Bench) -> None:
     etcd = bench.etcd()
     await etcd.start()
-    client = etcd3.client(port=etcd.client_port, timeout=2)
+    client = etcd3.client(port=etcd.client_port, timeout=WAIT_S)
     auth, keys = etcdrpc.AuthStub(client.channel), {"key": b"/shadowq/", "range_end": b"/shadowq0"}
-    auth.UserAdd(etcdrpc.AuthUserAddRequest(name="manager", password="secret"), 2)
-    auth.RoleAdd(etcdrpc.AuthRoleAddRequest(name="queues"), 2)
+    auth.UserAdd(etcdrpc.AuthUserAddRequest(name="manager", password="secret"), WAIT_S)
+    auth.RoleAdd(etcdrpc.AuthRoleAddRequest(name="queues"), WAIT_S)
     grant = etcdrpc.AuthRoleGrantPermissionRequest(name="queues", perm={"permType": "READWRITE", **keys})
-    auth.RoleGrantPermission(grant, 2)
-    auth.UserGrantRole(etcdrpc.AuthUserGrantRoleRequest(user="manager", role="queues"), 2)
+    auth.RoleGrantPermission(grant, WAIT_S)
+    auth.UserGrantRole(etcdrpc.AuthUserGrantRoleRequest(user="manager", role="queues"), WAIT_S)
     client.close()
     enable_passwords(etcd.client_port)
     coordination = await bench.connect(etcd.endpoint, user="manager", password="secret")

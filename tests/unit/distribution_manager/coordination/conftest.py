@@ -12,7 +12,7 @@ from distribution_manager.coordination.etcd import EtcdCoordination
 from distribution_manager.coordination.etcd_settings import EtcdSettings
 from distribution_manager.coordination.interface import Coordination
 from distribution_manager.coordination.memory_etcd import MemoryCluster, MemoryCoordination
-from tests.etcd_server import EmbeddedEtcd
+from tests.etcd_server import PATIENT, EmbeddedEtcd
 from tests.simulation.cluster.faulty_etcd import FaultyCoordination, FaultyEtcd
 
 clusters = (f"contract-{number}" for number in itertools.count(1))
@@ -39,7 +39,7 @@ async def make(request: pytest.FixtureRequest, etcd: EmbeddedEtcd) -> AsyncItera
         faulty = FaultyEtcd()
         new = lambda: FaultyCoordination(faulty)  # noqa: E731
     else:
-        settings = EtcdSettings(next(clusters), (etcd.endpoint,), session_ttl_s=1)
+        settings = EtcdSettings(next(clusters), (etcd.endpoint,), **PATIENT)
         new = lambda: EtcdCoordination(settings)  # noqa: E731
 
     async def make() -> Coordination:

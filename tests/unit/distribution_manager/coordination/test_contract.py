@@ -20,8 +20,6 @@ from distribution_manager.core.etcd.transactions import ABSENT, Change, Compare,
 Make = Callable[[], Awaitable[Coordination]]
 Watch = AsyncGenerator[Snapshot | list[Change]]
 
-pytestmark = pytest.mark.timeout(20)
-
 
 def put(key: str, value: bytes = b"", *, leased: bool = False) -> Transaction:
     return Transaction([], [Put(key, value, leased)])

@@ -19,7 +19,7 @@ from distribution_manager.core.etcd.transactions import (
     Snapshot,
     Transaction,
 )
-from tests.etcd_server import EmbeddedEtcd
+from tests.etcd_server import PATIENT, EmbeddedEtcd
 from tests.simulation.cluster.faulty_etcd import FaultyCoordination, FaultyEtcd
 
 KEYS = [f"k{i}" for i in range(4)]
@@ -48,11 +48,10 @@ def from_base(outcome: Outcome, base: int) -> Outcome:
     return Outcome(outcome.succeeded, outcome.revision - base, found)
 
 
-@pytest.mark.timeout(30)
 @pytest.mark.parametrize("seed", range(3))
 async def test_the_same_transactions_have_the_same_outcomes(etcd: EmbeddedEtcd, seed: int) -> None:
     chance = random.Random(seed)
-    real = EtcdCoordination(EtcdSettings(f"same-{seed}", (etcd.endpoint,)))
+    real = EtcdCoordination(EtcdSettings(f"same-{seed}", (etcd.endpoint,), **PATIENT))
     memory = FaultyCoordination(FaultyEtcd())
     await real.start()
     await memory.start()

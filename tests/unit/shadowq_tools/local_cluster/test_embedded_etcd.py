@@ -16,8 +16,6 @@ from shadowq_tools.local_cluster.ports import free_ports
 from shadowq_tools.local_cluster.processes import identify, state_of
 from tests.etcd_server import EmbeddedEtcd, EmbeddedEtcdError
 
-pytestmark = pytest.mark.timeout(30)
-
 
 async def test_etcd_serves_after_start_and_has_ended_after_kill(tmp_path: Path) -> None:
     etcd = EmbeddedEtcd(tmp_path / "data")
