@@ -22,6 +22,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from hashlib import sha256
 from itertools import takewhile
+from weakref import WeakValueDictionary
 
 from shadowq.protocol.dead_letter_queues import dead_letter_queue_attributes, redrive_in
 from shadowq.v1 import DECLARATIONS, FUNCTIONS, FUNCTIONS_BYTES_MAX, NOTICE_S
@@ -43,6 +44,7 @@ ROLL_PAUSE_SHARE = 0.1
 CALLED_FUNCTIONS_MAX = 20
 
 log = logging.getLogger("shadowq.worker")
+_creations: WeakValueDictionary[tuple[Client, str], asyncio.Task[None]] = WeakValueDictionary()
 
 
 @dataclass(frozen=True)
@@ -219,6 +221,15 @@ class Declaration:
         return await client.attributes(self.queue)
 
     async def _create(self, client: Client) -> None:
+        """Calls that miss the queue at the same time wait for the first. If that fails, each tries for itself."""
+        if (first := _creations.get((client, self.queue))) is not None and not first.done():
+            await asyncio.wait([first])
+            if not first.cancelled() and first.exception() is None:
+                return
+        own = _creations[client, self.queue] = asyncio.create_task(self._create_queues(client))
+        await own
+
+    async def _create_queues(self, client: Client) -> None:
         for queue, attributes in self._queues():
             await create_if_missing(client, queue, **attributes)
 

@@ -26,6 +26,7 @@ from shadowq import (
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.v1.order import lanes_of
 from shadowq.worker.client import PART_BYTES_MAX, SUBMITTING_BYTES_MAX, SUBMITTING_CALLS_MAX, _chains
+from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("shadowq")
 
@@ -80,6 +81,34 @@ async def test_400_tasks_are_in_flight_at_once(client, shadowq, around_sends, qu
     ids = await client.submit_many(queue, tasks)
     stored = {one["MessageId"]: one["Body"] for one in shadowq.messages(queue)}
     assert [stored[one] for one in ids] == [f"ü{n}" for n in range(400)]
+
+
+@pytest.mark.parametrize("first", ["succeeds", "fails", "is cancelled"])
+async def test_submits_that_miss_their_queue_at_once_leave_its_creation_to_the_first(client, monkeypatch, first):
+    call, submit, create, missed, created = double.prepare(1), client._submit, client.create_queue, [], []
+
+    async def counted(*arguments):
+        try:
+            return await submit(*arguments)
+        except ClientError:
+            missed.append(asyncio.current_task())
+            raise
+
+    async def held(queue, **attributes):
+        created.append(queue)
+        if len(created) == 1:
+            await until(lambda: len(missed) == 20)
+            if first == "fails":
+                raise ClientError("UNAVAILABLE", "not now")
+            if first == "is cancelled":
+                missed[0].cancel()
+        await create(queue, **attributes)
+
+    monkeypatch.setattr(client, "_submit", counted)
+    monkeypatch.setattr(client, "create_queue", held)
+    await asyncio.gather(*(call._declared.submit([call._task], client) for _ in range(20)), return_exceptions=True)
+    stored, creations = (20, 1) if first == "succeeds" else (19, 19)
+    assert ((await client.counts("bulk")).waiting, created.count("bulk")) == (stored, creations)
 
 
 async def test_fifo_groups_keep_their_order_through_delays_and_lost_answers(client, shadowq, around_sends):

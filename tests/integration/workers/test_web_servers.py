@@ -88,7 +88,6 @@ def raised(call, *arguments):
     except BaseException as error:
         return type(error).__name__
 
-double.submit(0)  # It creates the queue. Otherwise each of the next calls would try to.
 many = [gevent.spawn(double.submit, number) for number in range(400)]  # more than fit into the delegate's socket
 assert len({one.get().id for one in many}) == 400
 job = many[0].get()
