@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Callable
 from contextvars import ContextVar
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -23,11 +24,12 @@ from shadowq_dev.testing import ShadowQ
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("shadowq")]
 
-ANSWER_S = 0.6
+ANSWER_S, LOOK_S = 0.625, 0.0625
 
 
 @pytest.fixture(autouse=True)
 def quick_roll_calls(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(queue_declarations, "time", Mock(monotonic=Mock(return_value=0.0)))
     monkeypatch.setattr(work_stream, "DROP_INTERVAL_S", 0.02)
     monkeypatch.setattr(queue_declarations, "ANSWER_S", ANSWER_S)
 
@@ -42,10 +44,15 @@ def release(*functions: str, max_rate: int | None = None, module: str = __name__
     return worker
 
 
+async def let_time_pass() -> None:
+    """The clock of roll calls moves only here. So a worker has ten turns for its answer, however slow they are."""
+    await asyncio.sleep(LOOK_S)
+    queue_declarations.time.monotonic.return_value += LOOK_S
+
+
 async def until(holds: Callable[[], object]) -> None:
-    """A look blocks the workers' event loop. Without pauses, they would be too slow to answer a roll call."""
-    while not holds():  # noqa: ASYNC110
-        await asyncio.sleep(ANSWER_S / 10)
+    while not holds():
+        await let_time_pass()
 
 
 @contextlib.asynccontextmanager
@@ -72,7 +79,7 @@ async def stays(holds: Callable[[], object]) -> None:
     """Checks for longer than a roll call takes."""
     for _ in range(15):
         assert holds()
-        await asyncio.sleep(ANSWER_S / 10)
+        await let_time_pass()
 
 
 async def test_a_rollback_takes_effect_once_the_newer_workers_have_gone() -> None:
@@ -103,8 +110,7 @@ async def test_a_worker_that_was_taken_for_absent_comes_back_and_then_rests(monk
         await until(lambda: settings() == ("2", "a"))
         await client.set_attributes("q", MaxRate=None, RedrivePolicy=None)
         await until(lambda: "RedrivePolicy" in BlockingClient().attributes("q"))
-        assert settings() == (None, "a")
-        await asyncio.sleep(ANSWER_S / 2)
+        await stays(lambda: settings() == (None, "a"))
         calls: list[Any] = []
         monkeypatch.setattr(Client, "_call", lambda *arguments: calls.append(arguments))
         await stays(lambda: not calls)
@@ -154,7 +160,7 @@ async def test_a_function_is_removed_although_a_newer_worker_does_not_import_its
     async with running(release("b", module="reports")):
         assert settings() == (None, "a,b,bad")
         imported.set("mails")
-        async with running(release("a", module="mails")), asyncio.timeout(20 * ANSWER_S):
+        async with running(release("a", module="mails")), asyncio.timeout(60):
             await until(lambda: settings() == (None, "a,b"))
 
 

@@ -10,6 +10,7 @@ import boto3
 import pytest
 
 from shadowq import BlockingClient, Client, ClientError, Fail, TaskFailed, Worker
+from shadowq.worker.heartbeats import Reports
 from shadowq_dev.testing import ShadowQ
 from tests.waiting import wait_for
 
@@ -18,6 +19,12 @@ pytestmark = pytest.mark.usefixtures("shadowq")
 DAY, DAY_S = date(2030, 1, 1), 86_400
 app = Worker()
 steps = app.queue("steps")
+
+
+@pytest.fixture
+def long_leases(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With heartbeats of half a second, the manager grants a minute."""
+    monkeypatch.setattr("shadowq.v1.HEARTBEATS_PER_LEASE", 120)
 
 
 @steps.task()
@@ -100,25 +107,34 @@ async def test_a_step_ends_alike_whenever_its_parent_fails(shadowq: ShadowQ, end
     wait_for(lambda: {job.id for job in jobs} <= {one["MessageId"] for one in shadowq.messages("steps-dead")}, 30)
 
 
-async def test_a_cancelled_thread_keeps_its_fifo_group_until_it_returns() -> None:
+@pytest.mark.usefixtures("long_leases")
+async def test_a_cancelled_thread_keeps_its_fifo_group_until_it_returns(
+    shadowq: ShadowQ, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    answers, take_answer = [], Reports.take_answer
+    monkeypatch.setattr(Reports, "take_answer", lambda *given: answers.append(take_answer(*given)))
     worker, ran, may_return = Worker(heartbeat_s=0.5), [], threading.Event()
 
     @worker.queue("ordered.fifo").task()
     def step(name: str) -> None:
         ran.append(name)
-        may_return.wait(30)
+        may_return.wait(60)
 
     first, second = (step.using(group="g", unique_key=name).submit(name) for name in ("first", "second"))
     draining = asyncio.create_task(worker.drain())
     await asyncio.to_thread(wait_for, lambda: ran, 30)
     await first.acancel()
-    await asyncio.sleep(2.5)  # This is longer than a lease.
+    for seconds in (40, 40, 0):  # Together, they are longer than a lease.
+        answers.clear()
+        await asyncio.to_thread(wait_for, lambda: len(answers) > 1, 20, "a renewal")
+        shadowq.advance(seconds)
     seen = list(ran), first.status().state
     may_return.set()
     assert await draining == []
     assert (seen, second.status().state) == ((["first"], "cancelled"), "done")
 
 
+@pytest.mark.usefixtures("long_leases")
 async def test_a_running_task_is_cancelled(client: Client) -> None:
     worker, began = Worker(heartbeat_s=0.5), asyncio.Event()
 

@@ -176,7 +176,8 @@ async def test_a_drain_leaves_the_tasks_behind_a_delayed_fifo_head(
 async def test_a_deadline_interrupts_a_task(client: Client) -> None:
     app = Worker()
     app.task("q", backoff=LATER)(lambda _: asyncio.sleep(600))
-    task = await client.submit("q", "x", deadline=datetime.now(UTC) + timedelta(seconds=2))
+    await app.drain(client)  # The first start changes the queue, which must not use up the task's time.
+    task = await client.submit("q", "x", deadline=datetime.now(UTC) + timedelta(seconds=5))
     assert list(map(type, await app.drain(client))) == [TimeoutError]
     assert (await client.wait("q", task)).reason == "deadline"
 
