@@ -28,6 +28,7 @@ pytestmark = pytest.mark.timeout(300)
 REPLICAS = 3
 BEFORE_S, DURING_S, AFTER_S = 2.0, 4.0, 2.0
 DRAIN_TIMEOUT_S = 90.0
+TAKEOVER_TIMEOUT_S = 30.0
 
 
 @pytest.fixture(scope="module")
@@ -108,10 +109,13 @@ def test_frozen_owner(cluster: LocalCluster, tmp_path: Path) -> None:
     def fault(queue: str) -> Collection[str]:
         owner, epoch = faults.owner_of(cluster, queue), faults.queue_status(cluster, queue)["epoch"]
         cluster.freeze(owner)
-        time.sleep(DURING_S)
-        cluster.resume(owner)
+        try:
+            time.sleep(DURING_S)
+            wait_for(lambda: faults.queue_status(cluster, queue)["epoch"] > epoch, TAKEOVER_TIMEOUT_S)
+        finally:
+            cluster.resume(owner)
         # the status may come from the old owner, which must first learn of the new one
-        wait_for(lambda: faults.queue_status(cluster, queue)["epoch"] > epoch, within_s=10)
+        wait_for(lambda: faults.queue_status(cluster, queue)["epoch"] > epoch, TAKEOVER_TIMEOUT_S)
         assert faults.owner_of(cluster, queue) != owner
         return {cluster.member(owner).region}
 

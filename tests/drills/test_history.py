@@ -230,7 +230,8 @@ def test_a_lone_replica_that_missed_an_erasure_gives_no_body(tmp_path):
         queue.send("secret")
         other.send("found")
         consume(queue, 1)
-        time.sleep(1)
+        (shard,) = faults.queue_status(cluster, "orders")["shards"]
+        wait_for(lambda: not faults.differing({"orders": faults.digests(cluster).get(shard["shard"], {})}, 3), WAIT_S)
         cluster.kill("node-c")
         you.says("history", "orders", "--erase", "--yes")
         cluster.kill("node-a", "node-b")

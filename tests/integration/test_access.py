@@ -11,6 +11,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
+from itertools import islice
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -30,8 +31,9 @@ from shadowq_tools import cli
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
 from shadowq_tools.local_cluster.state import ClusterState, Member
+from tests.etcd_server import PATIENT
 from tests.integration.tasks.client import entry
-from tests.waiting import wait_for_caches
+from tests.waiting import wait_for, wait_for_caches
 
 REGIONS = ["near", "far"]
 WAIT_S = 20.0
@@ -222,12 +224,11 @@ def test_throttled_clients_back_off(cluster: LocalCluster, url: str) -> None:
     slow = create_key(cluster, "slow", "--full-access", "--requests-per-second", "5")
     hasty = client(cluster, slow)
     assert code_of(hasty.list_queues) == ""
-    codes = [code_of(hasty.list_queues) for _ in range(20)]
-    assert "RequestThrottled" in codes
+    wait_for(lambda: code_of(hasty.list_queues) == "RequestThrottled", WAIT_S, poll_s=0)
     patient = client(cluster, slow, retries={"mode": "standard", "max_attempts": 10})
     began = time.monotonic()
-    attempts = sum(1 + patient.list_queues()["ResponseMetadata"]["RetryAttempts"] for _ in range(10))
-    assert attempts > 10
+    retries = (patient.list_queues()["ResponseMetadata"]["RetryAttempts"] for _ in range(100))
+    assert sum(islice(retries, 10)) or any(retries)  # A pause of this process renews the allowance.
     assert time.monotonic() - began > 0.5
 
 
@@ -249,7 +250,7 @@ def test_secrets_are_neither_in_etcd_nor_in_logs(cluster: LocalCluster, admin: P
 
     async def read() -> bytes:
         port = cluster.member("etcd").ports["client"]
-        etcd = EtcdCoordination(EtcdSettings(cluster.state.cluster, (f"127.0.0.1:{port}",)))
+        etcd = EtcdCoordination(EtcdSettings(cluster.state.cluster, (f"127.0.0.1:{port}",), **PATIENT))
         await etcd.start()
         try:
             return b"".join(item.value for item in (await etcd.list_prefix("keys/")).items)

@@ -609,7 +609,7 @@ def test_a_dead_letter_in_an_outbox_is_there_once_after_an_interrupted_restore(
     assert (done["queues"], done["restored_before"]) == ({"dead-2": 1}, ["jobs-2"])
     until(lambda: held(cluster, "jobs-2") == 0)
     assert queues.bodies("dead-2") == ["poison"]
-    until(lambda: cluster.ask("node-far", "/healthz")["shards"] == 4)
+    until(lambda: cluster.client("node-far").get("/healthz")["shards"] == 4)
 
     end_before(place, Settle, Accept)
     place.restore("--queue", "jobs", "--as", "alone")
@@ -750,7 +750,7 @@ def test_processes_die_during_restores_and_backups(
     assert "--anywhere" in place.restore("--as", "copy", status=1)
     cluster.restart("node-far")
     assert shadowq("restore", "--abort", *place.cluster) == {"aborted": ["copy"]}
-    until(lambda: [cluster.ask(node, "/healthz")["shards"] for node in ("node-near", "node-far")] == [1, 1])
+    until(lambda: [cluster.client(node).get("/healthz")["shards"] for node in ("node-near", "node-far")] == [1, 1])
     with monkeypatch.context() as patch:
         before_posts(patch, partial(kill_at_second_step, "manager-near", []))
         assert place.restore("--as", "copy", status=3)["queues"] == {"copy": 1_100}

@@ -69,9 +69,15 @@ def kinds(run: Any, queue: Queue, *command: str) -> list[str]:
 
 
 def test_sdks_at_two_managers(cluster: LocalCluster, sqs: Any, run: Any) -> None:
+    def shows_rates() -> bool:
+        """A message counts only for one to two windows."""
+        queue.send("x")
+        queue.delete(*queue.wait_for(1))
+        (row,) = run("consumers", queue.name, "--json")["consumers"]
+        return row["received_per_s"] == row["deleted_per_s"] > 0
+
     queue = Queue(sqs)
-    queue.send("x")
-    queue.delete(*queue.wait_for(1))
+    wait_for(shows_rates, WAIT_S)
 
     def disguise(request: Any, **_: object) -> None:
         request.headers["User-Agent"] = "<script>\x9b2J/1 more".encode()
@@ -86,7 +92,6 @@ def test_sdks_at_two_managers(cluster: LocalCluster, sqs: Any, run: Any) -> None
         queue.send("y")
         assert poll.result()["Messages"]
     assert (first["library"], first["region"], first["polling"]) == (f"Boto3/{boto3.__version__}", "a", False)
-    assert first["received_per_s"] == first["deleted_per_s"] > 0
     assert (second["region"], second["polling"]) == ("b", True)
     assert "127.0.0.1 for 203.0.113.9" in text
     assert r"<script>\x9b2J/1" in text

@@ -215,7 +215,7 @@ def test_short_and_missing_files_need_no_operator(tmp_path: Path, capsys: pytest
             path = max((cluster.data_dir / node).glob(pattern))
             path.unlink() if pattern == "store.db" else os.truncate(path, 8_192)
             site.restart(node)
-            assert kept in cluster.ask(node, "/healthz")["store_replaced"]
+            assert kept in cluster.client(node).get("/healthz")["store_replaced"]
             assert site.run("status", "--wait-s", WAIT_S)[0] == 0
         cluster.kill("node-c")
         assert sorted(receive_all(sqs, url)) == NODES

@@ -409,8 +409,8 @@ def test_celery_runs_an_undone_task_again_but_none_that_was_revoked_or_retried(c
         try:
             paid = app.send_task("pay", [{"items": [{"of": {"sku": "nested-4711"}}]}])
             assert paid.get(60) == 1
-            revoked = app.send_task("pay", ["unwanted"], countdown=3)
-            revoked.revoke()
+            assert app.control.revoke("revoked-id", reply=True, timeout=60, limit=1)
+            app.send_task("pay", ["unwanted"], task_id="revoked-id")
             wait_for(lambda: you.steps("unwanted", "--queue", "shop-celery")[-1] == "shop-celery: revoked", 30)
             assert "shop-celery: replaced by its retry" in you.says("trace", "nested-4711").replace("  ", ": ")
             undo = "undo", "shop-celery", "--since", since

@@ -63,7 +63,7 @@ class Load:
 
 def nodes(cluster: LocalCluster) -> dict[str, dict[str, Any]]:
     """The nodes as all managers report them, by name. Empty while the managers' reports differ."""
-    reports = [cluster.ask(name, "/admin/status") for name in cluster.names if cluster.member(name).kind == "manager"]
+    reports = [cluster.ask(manager.name, "/admin/status", WAIT_S) for manager in cluster.state.managers]
     seen = [{row["name"]: (row["address"], row["state"]) for row in report["nodes"]} for report in reports if report]
     if any(each != seen[0] for each in seen):
         return {}
@@ -83,7 +83,7 @@ def test_a_region_joins_under_load_and_takes_replicas(tmp_path: Path) -> None:
             client = make_client(cluster.endpoints["r4"])
             url = client.create_queue(QueueName="after", Attributes={"ShadowFactor": "3"})["QueueUrl"]
             client.send_message(QueueUrl=url, MessageBody="kept in four regions")
-            report = cluster.ask("manager-r4", "/admin/status?queue=after")
+            report = cluster.client("manager-r4").get("/admin/status?queue=after")
             replicas = {replica["node"] for replica in report["queues"][0]["replicas"]}
             assert replicas == {"node-r1", "node-r2", "node-r3", "node-r4"}
             after = load.done
@@ -113,8 +113,8 @@ def test_a_region_joins_under_load_and_takes_replicas(tmp_path: Path) -> None:
 
 def test_a_queue_of_one_region_gets_a_replica_in_the_next(tmp_path: Path) -> None:
     def replicas() -> set[str]:
-        report = cluster.ask("manager-r1", "/admin/status?queue=plain")
-        return {row["node"] for row in report["queues"][0]["replicas"]} if report else set()
+        report = cluster.client("manager-r1").get("/admin/status?queue=plain")
+        return {row["node"] for row in report["queues"][0]["replicas"]}
 
     with LocalCluster(tmp_path / "data", regions=["r1"], port=0) as cluster:
         client = make_client(cluster.endpoints["r1"])

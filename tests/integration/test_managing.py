@@ -21,6 +21,7 @@ from shadowq.admin import routes
 from shadowq.client.admin import ClusterError
 from shadowq_tools.cli.program import main
 from shadowq_tools.local_cluster.cluster import LocalCluster
+from tests.etcd_server import PATIENT
 from tests.integration.tasks.client import Queue, bodies
 from tests.integration.test_access import GuardedCommands, code_of
 from tests.waiting import wait_for, wait_for_caches
@@ -329,7 +330,7 @@ def test_the_rotation_of_an_expired_key_promises_no_overlap(shadowq):
 
 async def lose_records(cluster, keys):
     port = cluster.member("etcd").ports["client"]
-    etcd = EtcdCoordination(EtcdSettings(cluster.state.cluster, (f"127.0.0.1:{port}",)))
+    etcd = EtcdCoordination(EtcdSettings(cluster.state.cluster, (f"127.0.0.1:{port}",), **PATIENT))
     await etcd.start()
     try:
         await etcd.transact(Transaction([], [Remove(access_key_key(key)) for key in keys]))
@@ -348,6 +349,7 @@ def test_no_restore_undoes_a_rotation_or_a_narrowing(cluster, shadowq, tmp_path)
     shadowq("keys", "change", ending, "--expires=1d")
     shadowq("keys", "change", widened, "--allow=SendMessage:a,b")
     asyncio.run(lose_records(cluster, made))
+    wait_for_caches(cluster)
     restored = shadowq("restore", *place, "--only-keys", "--json")
     assert (restored["access_records"], set(restored["revoked"])) == (1, {rotated, narrowed, ending})
 

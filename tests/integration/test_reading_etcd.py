@@ -138,12 +138,14 @@ def test_an_unreadable_value_stops_one_queue_until_it_is_corrected(
     until(lambda: refusal(near.list_queues)[0] == 200)
     urls = [near.create_queue(QueueName=name, Attributes={"ShadowFactor": "1"})["QueueUrl"] for name in ("one", "two")]
     near.send_message(QueueUrl=urls[0], MessageBody="kept")
-    queue_id = next(row["id"] for row in cluster.ask("manager-near", "/admin/status")["queues"] if row["name"] == "one")
+    queue_id = next(
+        row["id"] for row in cluster.client("manager-near").get("/admin/status")["queues"] if row["name"] == "one"
+    )
     key = f"{key_prefix(cluster.state.cluster)}shards/{queue_id}/0"
     right = subprocess.run([*etcdctl, "get", key, "--print-value-only"], capture_output=True, text=True, check=True)
 
     put(key, SLIP)
-    until(lambda: cluster.ask("manager-near", "/admin/status")["unreadable"])
+    until(lambda: cluster.client("manager-near").get("/admin/status")["unreadable"])
     assert refusal(near.send_message, QueueUrl=urls[0], MessageBody="its owner lives") == (200, "", "")
     assert key in status.render(status.collect(cluster))
     with pytest.raises(ClusterError, match=f"shards/{queue_id}/0 .* correct it first"):
@@ -172,7 +174,7 @@ def test_a_restored_etcd_costs_neither_queues_nor_attributes(
         return done.returncode, done.stdout
 
     def known(manager: str) -> set[str]:
-        return {queue["name"] for queue in cluster.ask(manager, "/admin/status")["queues"]}
+        return {queue["name"] for queue in cluster.client(manager).get("/admin/status")["queues"]}
 
     etcd, urls = cluster.data_dir / "etcd", {}
     cluster.kill("etcd")
@@ -203,7 +205,7 @@ def test_a_restored_etcd_costs_neither_queues_nor_attributes(
     until(lambda: succeeds(change("VisibilityTimeout", "77")))  # not on top of the former record
     until(lambda: attributes()["VisibilityTimeout"] == "77")
     assert attributes()["MessageRetentionPeriod"] == "1209600"
-    until(lambda: cluster.ask("manager-near", "/admin/status")["unlisted"] == 2)
+    until(lambda: cluster.client("manager-near").get("/admin/status")["unlisted"] == 2)
     assert "etcd lacks: 2" in status.render(status.collect(cluster))
     status_code, table = restored()
     assert (status_code, [line.split()[0] for line in table.splitlines()[1:3]]) == (

@@ -14,7 +14,7 @@ from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
 from shadowq_tools.local_cluster.cluster import LocalCluster
-from tests.waiting import wait_for
+from tests.waiting import wait_for, wait_for_caches
 
 REGIONS = ["near", "far"]
 WAIT_S = 60.0
@@ -76,6 +76,7 @@ class Queues:
 
 def test_messages_go_back_to_their_source_queue(cluster: LocalCluster) -> None:
     queues = Queues(client(cluster, "near"), "back", 25)
+    wait_for_caches(cluster)
     client(cluster, "far").start_message_move_task(SourceArn=queues.dead_arn)
     until(lambda: queues.task()["Status"] == "COMPLETED")
     task = queues.task()
@@ -127,7 +128,7 @@ def test_fifo_queues_keep_their_order(cluster: LocalCluster) -> None:
 
 
 def test_a_task_keeps_its_rate_until_it_is_cancelled(cluster: LocalCluster) -> None:
-    queues = Queues(client(cluster, "near"), "slowly", 20)
+    queues = Queues(client(cluster, "near"), "slowly", 60)
     began = time.monotonic()
     handle = queues.sqs.start_message_move_task(SourceArn=queues.dead_arn, MaxNumberOfMessagesPerSecond=4)["TaskHandle"]
     until(lambda: queues.count(queues.url) >= 4)
@@ -136,11 +137,11 @@ def test_a_task_keeps_its_rate_until_it_is_cancelled(cluster: LocalCluster) -> N
     moved = queues.task()["ApproximateNumberOfMessagesMoved"]
     assert 4 <= moved <= 1 + 4 * (time.monotonic() - began)
     until(lambda: queues.count(queues.url) == moved)
-    assert queues.count(queues.dead_url) == 20 - moved
+    assert queues.count(queues.dead_url) == 60 - moved
 
 
 def test_a_deleted_destination(cluster: LocalCluster) -> None:
-    queues = Queues(client(cluster, "near"), "lost", 5)
+    queues = Queues(client(cluster, "near"), "lost", 20)
     target = queues.sqs.create_queue(QueueName="target", Attributes={"ShadowFactor": "1"})["QueueUrl"]
     queues.sqs.start_message_move_task(
         SourceArn=queues.dead_arn, DestinationArn=f"{ARN}target", MaxNumberOfMessagesPerSecond=1
@@ -156,7 +157,7 @@ def test_a_task_survives_its_manager(cluster: LocalCluster) -> None:
     queues = Queues(near, "orders", 60)
     near.start_message_move_task(SourceArn=queues.dead_arn, MaxNumberOfMessagesPerSecond=20)
     until(lambda: queues.task()["ApproximateNumberOfMessagesMoved"] >= 5)
-    report = cluster.ask("manager-far", "/admin/status?queue=orders-dead")
+    report = cluster.client("manager-far").get("/admin/status?queue=orders-dead")
     assert report["queues"][0]["owner"] == "manager-near"
     cluster.kill("manager-near")
 

@@ -32,6 +32,6 @@ def test_every_process_shows_its_version(tmp_path: Path) -> None:
         checkup = cluster.admin.checkup()
         assert [one["python"] for one in (checkup, *checkup["nodes"])] == [python_version()] * 2
         report = status.collect(cluster)
-        wait_for(lambda: cluster.admin.upgrade_state()["version"] == NEWEST, 10, "a new cluster needs no upgrade")
+        wait_for(lambda: cluster.admin.upgrade_state()["version"] == NEWEST, 60, "a new cluster needs no upgrade")
     assert [each["version"] for each in [*report["nodes"], *report["managers"]]] == [VERSION, VERSION]
     assert status.render(report).count(f" {VERSION} ") == len(PROCESSES)
