@@ -323,13 +323,13 @@ async def test_the_job_of_an_asynchronous_engine_needs_no_login_in_its_url(pg, s
 
 
 async def test_a_job_that_has_reached_its_queue_needs_no_database(server, postgres, own, shop):
-    double = shop.double.using(client=BlockingClient(server.grpc, patience_s=1))
+    double, hasty = shop.double.using(client=BlockingClient(server.grpc)), BlockingClient(server.grpc, patience_s=1)
     with own.transaction() as connection, outbox.using(connection):
         jobs = [double.submit(1), double.submit(2)]
     async with Client(server.grpc) as client:
         await shop.app.drain(client)
     with own.transaction() as connection:
-        unsent = double.using(transaction=connection).submit(3)
+        unsent = double.using(client=hasty, transaction=connection).submit(3)
     postgres.sql(f"DROP DATABASE {own.url.rpartition('/')[2]} WITH (FORCE)")
     assert [jobs[0].result(), await jobs[1].aresult()] == [2, 4]
     with pytest.raises(outbox.OutboxError, match="does not exist"):

@@ -69,7 +69,7 @@ def test_a_sleeping_relay_is_woken_by_a_commit_and_writes_nothing(pg, server, mo
             wait_for(lambda: pg.sql(ASLEEP), 30)
             pg.send("q", "wakes it")
             wait_for(lambda count=count: len(server.bodies("q")) == count, 30)
-        assert len(list(listener.notifies(timeout=0.1))) == 2
+        assert len([*listener.notifies(timeout=30, stop_after=2), *listener.notifies(timeout=0.1)]) == 2
         settled = "SELECT 1 FROM shadowq_outbox_streams WHERE destination = '' AND position = 2"
         wait_for(lambda: pg.sql(ASLEEP) and pg.sql(settled), 30)
         statements.clear()

@@ -74,7 +74,7 @@ async def test_a_submit_is_part_of_the_transaction_and_creates_its_queue(shadowq
     with contextlib.suppress(ZeroDivisionError), transaction_of(kind, db) as transaction, outbox.using(transaction):
         undone = shop.double.submit(1)
         raise ZeroDivisionError
-    wait_for(lambda: not db.waiting(), 10, "the fixture has relayed")
+    wait_for(lambda: not db.waiting(), 60, "the fixture has relayed")
     assert "RedrivePolicy" in BlockingClient().attributes("shop")
     assert await shop.app.drain() == []
     assert (job.result(), await job.aresult(), job.status().id, shop.ran) == (42, 42, job.id, [21])

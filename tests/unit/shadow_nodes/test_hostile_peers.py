@@ -48,14 +48,17 @@ async def with_a_large_checkpoint(server: NodeServer, manager: Manager) -> None:
 async def test_a_copy_whose_reader_stops_delays_nobody_and_ends(
     start_node, connect, session, routes, monkeypatch
 ) -> None:
-    monkeypatch.setattr(catch_up_routes, "CHUNK_TAKEN_SECONDS_MAX", 0.5)
     server = await start_node(MemoryStore("a"))
     manager = await connect(server)
     await with_a_large_checkpoint(server, manager)
-    response = await session.get(f"http://127.0.0.1:{server.port}/replica/{SHARD}/snapshot")
-    assert (response.status, routes[0].snapshots) == (200, 1)
-    assert await manager.append(4, sends_entry(4), commit=3) == 4
-    assert routes[0].snapshots == 1, "the copy is still open"
+    url = f"http://127.0.0.1:{server.port}/replica/{SHARD}/snapshot"
+    async with session.get(url) as response:
+        assert (response.status, routes[0].snapshots) == (200, 1)
+        assert await manager.append(4, sends_entry(4), commit=3) == 4
+        assert routes[0].snapshots == 1, "the copy is still open"
+    await until(lambda: routes[0].snapshots == 0)
+    monkeypatch.setattr(catch_up_routes, "CHUNK_TAKEN_SECONDS_MAX", 0.5)
+    response = await session.get(url)
     await until(lambda: routes[0].snapshots == 0)
     with pytest.raises(aiohttp.ClientPayloadError):
         await response.read()

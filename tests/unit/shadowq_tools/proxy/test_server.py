@@ -277,6 +277,13 @@ async def test_only_queue_urls_lead_to_the_proxy(site: Site) -> None:
     assert await site.ask("POST /", b"Action=GetQueueUrl", FORM) == (200, (form % "http://proxy.test:1").encode())
 
 
+@pytest.fixture
+def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Large bodies hold up the event loop that answers the probes. That is not taken for a silent manager."""
+    monkeypatch.setattr(failover._Endpoint, "silence_s_max", 60)
+
+
+@pytest.mark.usefixtures("patient")
 async def test_requests_that_do_not_fit_are_refused(site: Site) -> None:
     assert (await site.call("SendMessage", b"x" * (sqs.REQUEST_BYTES_MAX + 1)))[0] == 413
     site.a.calls, body = "hold", b"x" * (7 * MIB)
@@ -287,6 +294,7 @@ async def test_requests_that_do_not_fit_are_refused(site: Site) -> None:
     assert await first == await site.call("SendMessage", body) == (200, b"a")
 
 
+@pytest.mark.usefixtures("patient")
 async def test_answers_that_do_not_fit_take_turns(site: Site) -> None:
     site.a.body = b"x" * (BUDGET_BYTES + MIB)
     site.a.calls = "hold"

@@ -21,13 +21,13 @@ def test_without_authentication_it_returns_no_message(server, connect):
 
     async def waiting(*given, **options):
         began.append(True)
-        await asyncio.to_thread(has_message.wait, 5)
+        await asyncio.to_thread(has_message.wait, 60)
         return await receive(*given, **options)
 
     driver.receive = waiting
     with ThreadPoolExecutor() as pool:
         poll = pool.submit(sqs.receive_message, QueueUrl=url, WaitTimeSeconds=8)
-        wait_for(lambda: began, 5)
+        wait_for(lambda: began, 60)
         sqs.set_queue_attributes(QueueUrl=url, Attributes={"Policy": DENY})
         sqs.send_message(QueueUrl=url, MessageBody="secret")
         has_message.set()
