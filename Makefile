@@ -124,7 +124,7 @@ test-virtual-time: $(READY) ## the simulation, and the unit tests of the cores
 	$(call PART,-n 2 --dist worksteal --timeout 1800 $(VIRTUAL_TIME))
 
 # These tests assert latencies, or that a cluster looks healthy, and so run one at a time.
-TIMED := $(addprefix tests/drills/test_,distances.py doctor.py promotion.py workers.py)
+TIMED := $(addprefix tests/drills/test_,distances.py doctor.py evacuation.py promotion.py workers.py)
 test-timed: $(READY) ## the tests that depend on timing
 	$(call PART,$(TIMED))
 
