@@ -930,6 +930,7 @@ class LaneTotals(Value, frozen=True):
 
     ``copied``: how many of its messages wait for subscribers. Each counts once, however many those are.
     ``first_target``: the target of the first message; "" if that has recipients.
+    ``exported``: how many wait for a bridge. Nodes of 0.6.0 do not say.
     """
 
     first: int
@@ -937,6 +938,7 @@ class LaneTotals(Value, frozen=True):
     copied: int
     copied_bytes: int
     first_target: str = ""
+    exported: int | None = None
 
 
 class Summary(Value, frozen=True):
@@ -998,6 +1000,11 @@ class Summary(Value, frozen=True):
     def moving(self) -> int:
         """The messages in the outbox, without those that wait for subscribers."""
         return self.outbox - (0 if self.lanes is None else self.lanes.copied)
+
+    @property
+    def exported(self) -> int:
+        """The messages in the outbox that may wait for a bridge."""
+        return self.moving if self.lanes is None or self.lanes.exported is None else self.lanes.exported
 
     @property
     def blocked(self) -> int:

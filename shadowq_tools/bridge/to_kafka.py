@@ -18,13 +18,11 @@ from shadowq.admin import routes
 from shadowq.protocol.bridging import REQUEST_MESSAGES_MAX, Fetch
 from shadowq.protocol.commands import OutboxMessage
 from shadowq.protocol.ids import message_id
-from shadowq_tools.bridge.kafka import TIMEOUT_S, BridgeError
+from shadowq_tools.bridge.kafka import TIMEOUT_S
 from shadowq_tools.bridge.kafka_route import IDLE_S, Route
 from shadowq_tools.bridge.records import to_record
 
 ID_HEADER: Final = "sqs.message-id"
-STUCK_S: Final = 30.0
-"""A route fails if a shard has messages to give for so long, but offers no batch."""
 
 
 def fingerprint(batch: list[OutboxMessage]) -> int:
@@ -35,13 +33,12 @@ def fingerprint(batch: list[OutboxMessage]) -> int:
 
 @dataclass
 class _Shard:
-    """``committed``: fingerprints of the last batches that topics have got. ``given_s``: when it last was not stuck."""
+    """``committed``: fingerprints of the last batches that topics have got."""
 
     producer: Producer
     group: Any
     committed: Collection[int]
     batch: list[OutboxMessage] = field(default_factory=list)
-    given_s: float = field(default_factory=time.monotonic)
 
 
 class Outbound(Route):
@@ -76,13 +73,6 @@ class Outbound(Route):
         for number, shard in shards.items():
             if number in ready and not shard.batch:
                 shard.batch = self._fetch(number, 0)
-            if shard.batch or number not in ready:
-                shard.given_s = time.monotonic()
-            elif time.monotonic() - shard.given_s > STUCK_S:
-                raise BridgeError(
-                    "the queue gives out no messages, most likely because dead letters or copies wait before them: "
-                    "check that its dead-letter queue and its subscribers exist and are not full"
-                )
 
     def _deliver(self, number: int, shard: _Shard) -> None:
         if (offset := fingerprint(shard.batch)) not in shard.committed:

@@ -92,9 +92,9 @@ class BridgeApi(Handlers):
         return {
             "id": queue.queue_id,
             "held": sum(one.held for one in found.values()),
-            "waiting": sum(one.held - one.in_flight - one.delayed + one.moving for one in found.values()),
-            "ready": sum(one.ready + one.moving for one in found.values()),
-            "ready_shards": [number_of(shard) for shard, one in found.items() if one.ready or one.moving],
+            "waiting": sum(one.held - one.in_flight - one.delayed + one.exported for one in found.values()),
+            "ready": sum(one.ready + one.exported for one in found.values()),
+            "ready_shards": [number_of(shard) for shard, one in found.items() if one.ready or one.exported],
             "allowed_regions": queue.attributes.get(ALLOWED_REGIONS, ""),
         }
 

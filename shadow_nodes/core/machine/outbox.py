@@ -84,8 +84,8 @@ class Outbox:
 
     def totals(self) -> LaneTotals:
         """The outbox must have a message."""
-        first = next(iter(self.messages.values()))
-        return LaneTotals(self.first, self.next, len(self._lanes_left), self.copied_bytes, first.target)
+        first, exported = next(iter(self.messages.values())), len(self.lanes.get(OUTSIDE, ()))
+        return LaneTotals(self.first, self.next, len(self._lanes_left), self.copied_bytes, first.target, exported)
 
     def put(self, message: OutboxMessage, fifo: bool) -> None:
         assert message.number == self.next

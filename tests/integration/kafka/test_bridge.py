@@ -237,7 +237,7 @@ def test_records_that_kafka_deleted_before_the_first_delivery_are_counted(broker
     assert bridge.metric("offsets_missed_total") == 1
 
 
-def test_a_route_behind_a_stuck_dead_letter_is_down_and_shows_its_whole_lag(broker: Broker, site: Site) -> None:
+def test_a_stuck_dead_letter_neither_stops_a_route_nor_counts_as_its_lag(broker: Broker, site: Site) -> None:
     topic, dead = broker.create(), site.queue(fifo=True)
     arn = site.sqs.get_queue_attributes(QueueUrl=site.url(dead), AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
     queue = site.queue(fifo=True, RedrivePolicy=json.dumps({"deadLetterTargetArn": arn, "maxReceiveCount": 1}))
@@ -247,14 +247,13 @@ def test_a_route_behind_a_stuck_dead_letter_is_down_and_shows_its_whole_lag(brok
         )
     assert site.sqs.receive_message(QueueUrl=site.url(queue), VisibilityTimeout=0)["Messages"]
     site.sqs.delete_queue(QueueUrl=site.url(dead))
-    impatient = "from shadowq_tools.bridge import to_kafka; to_kafka.STUCK_S = 1"
-    bridge = site.bridge(broker, f"--out {queue}:{topic}", impatient)
-    wait_for(lambda: "check that its dead-letter queue" in bridge.log.read_text(), WAIT_S, "the bridge says why")
-    bridge.shows("lag", 3)
-    assert bridge.metric("route_up") == 0
-    site.sqs.create_queue(QueueName=dead, Attributes={"FifoQueue": "true"})
+    bridge = site.bridge(broker, f"--out {queue}:{topic}")
+    bridge.shows("messages_total", 2)
     bridge.shows("lag", 0)
+    assert (bridge.metric("route_up"), site.state(queue)["ready_shards"]) == (1, [])
     assert broker.values(topic) == [b"2", b"3"]
+    site.sqs.create_queue(QueueName=dead, Attributes={"FifoQueue": "true"})
+    assert site.bodies(dead, 1) == ["1"]
 
 
 def test_the_broker_goes_away_and_returns(site: Site, tmp_path: Path) -> None:
