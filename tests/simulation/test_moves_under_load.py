@@ -6,7 +6,7 @@ from shadowq.protocol.node_messages import Fetch
 from tests.simulation.cases import further
 from tests.simulation.overload import tenants
 from tests.simulation.overload.costs import Capacities
-from tests.simulation.overload.world import Call, LoadedWorld
+from tests.simulation.overload.world import Call, LoadedWorld, goodput
 
 
 def flood(world: LoadedWorld, region: str, size_bytes: int, until_s: int) -> list[Call]:
@@ -56,16 +56,25 @@ def test_a_queue_moves_to_its_clients_behind_a_saturated_link(is_manual):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [1, further(4)])
+@pytest.mark.parametrize("seed", [2, further(1), further(3), further(4)])
 @pytest.mark.parametrize("region", ["b", "c"])
 @pytest.mark.parametrize("link", [2.5e6, further(12.5e6)])
 def test_no_huge_send_fails_in_a_move(link, region, seed):
-    """The seeds are fixed: on the thin link from b, it depends on the timing whether the queue moves at all."""
     world = LoadedWorld(Capacities(link=link), seed=seed)
     sends = flood(world, region, 1_000_000, 20)
     promote(world, 10)
     world.run_until(31)
     assert_moved_without_failure(world, sends)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("link", [2.5e6, further(5e6)])
+def test_an_owner_is_not_taken_for_slow_because_huge_sends_fill_its_links(link):
+    world = LoadedWorld(Capacities(link=link), 1, attributes={"PromotionCpuPercent": "0"})
+    sends = flood(world, "a", 1_000_000, 25)
+    world.run_until(25)
+    assert world.history.takeovers == []
+    assert goodput(sends, 5, 25) > 0.9 * link / 1_000_000
 
 
 @pytest.mark.slow

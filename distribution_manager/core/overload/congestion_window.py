@@ -71,7 +71,14 @@ class CongestionWindow:
             self._next_probe_ms = now_ms + PROBE_INTERVAL_MS - self._unix_ms() % PROBE_INTERVAL_MS
             if self._latency_ms > self.base_ms + EMPTY_MS and now_ms > self._probe_end_ms + 2 * self._latency_ms:
                 self._probe_ms, self._probe_end_ms = now_ms, now_ms + max(PROBE_MS_MIN, self._latency_ms)
-        self.limit = max(self.size / 2, SIZE_BYTES_MIN) if now_ms < self._probe_end_ms else self.size
+        self.limit = self._probing_size(cost) if now_ms < self._probe_end_ms else self.size
+
+    def _probing_size(self, cost: int) -> float:
+        """With large operations, half a window is still a queue: its slack, and the last one beyond the limit.
+
+        That queue would pass for distance here, and for a slow link in link_probe.py.
+        """
+        return max(min(self.size / 2, self.size - (SLACK_OPERATIONS + 1) * cost), SIZE_BYTES_MIN)
 
     def _resize(self, cost: int, took_ms: int, is_limiting: bool) -> None:
         error = min(
