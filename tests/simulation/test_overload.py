@@ -213,13 +213,14 @@ def test_idle_long_polls_do_not_spin_through_the_log_while_delayed_messages_beco
 @pytest.mark.slow
 @pytest.mark.parametrize(("dark", "clients", "trip_ms"), [("a", "bc", 40), further("a", "b", None), ("b", "a", None)])
 @pytest.mark.parametrize("size", [further(20_000), 250_000])
-def test_a_region_goes_dark_at_four_fifths_of_the_capacity(dark, clients, trip_ms, size):
-    """The seed is fixed: with small bodies from b, it depends on the timing whether the backlog drains in time."""
-    world = LoadedWorld(Capacities(link=12.5e6), 1, trip_ms, seed=7)
-    sends = [world.produce(region, [0], size, 10e6 / size / len(clients), 15) for region in clients]
+@pytest.mark.parametrize("seed", [7, further(2)])
+def test_a_region_goes_dark_at_four_fifths_of_the_capacity(dark, clients, trip_ms, size, seed):
+    """The spare fifth of the link takes ten seconds for a backlog of two and a half."""
+    world = LoadedWorld(Capacities(link=12.5e6), 1, trip_ms, seed=seed)
+    sends = [world.produce(region, [0], size, 10e6 / size / len(clients), 17) for region in clients]
     world.run_until(6)
     world.darken(dark)
-    world.run_until(17)
+    world.run_until(19)
     assert statuses(*sends) == {"ok"}
     assert max(call.took_s for some in sends for call in some) < 2.5
     assert max(some[-1].took_s for some in sends) < 0.3
