@@ -2,12 +2,12 @@
 
 Model: a *link* joins a manager with a node, or with etcd. A fault excuses only what depends on a link that it reaches:
 
-    a crash, a pause, a disk or a clock    all links of that process
+    a crash, a pause or a disk             all links of that process
     a cut, loss, delay, stall or reset     the links among its ways, in either direction
     an outage of etcd, a lease that ends   the link to etcd, of all managers or of that one
     a restore of etcd                      all links, at the time of the restore
     a planned move, a drain, a busy node   the links of the processes concerned, but harmlessly
-    anything else                          nothing
+    anything else, such as a wall clock    nothing
 
 Through a node, it reaches only the shards that have a replica there: see checkers/takeovers.py.
 """

@@ -79,8 +79,8 @@ class Faults(OutageFaults, ShardFaults):
                     process.start()
                 process.resume()
                 if abs(process.clock.offset_ms) > self.world.plan.skew_ms:
-                    self._reach(process.name)
                     process.clock.offset_ms = 0
+        self.world.history.clock_jumps.append(self.world.loop.now_us)
         if set_ms := sum(step_ms for _, step_ms in self.world.history.clock_steps):
             self.world.history.clock_steps.append((self.world.loop.now_us, -set_ms))
 
@@ -492,7 +492,7 @@ class Faults(OutageFaults, ShardFaults):
         """A clock jumps within the skew of this run. For one process at a time it may jump far beyond that."""
         processes = list(self.world.processes.values())
         process = random.choice(processes)
-        self._reach(process.name)
+        self.world.history.clock_jumps.append(self.world.loop.now_us)
         if random.random() < 0.5 and self.beyond in {"", process.name}:
             self.beyond = process.name
             process.clock.offset_ms = random.choice((-BEYOND_MS, BEYOND_MS))
@@ -523,7 +523,6 @@ class Faults(OutageFaults, ShardFaults):
 
     def _clocks_set(self, random: Random, fault: Fault) -> None:
         """All Unix clocks are set by the same time: one wrong source of time served them all."""
-        self._reach(*self.world.processes)
         set_ms = random.choice((-BEYOND_MS, BEYOND_MS))
         for process in self.world.processes.values():
             process.clock.offset_ms += set_ms

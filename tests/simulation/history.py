@@ -156,6 +156,8 @@ class History(msgspec.Struct):
     """The monotonic clock of a queue's owner or replica has stood still."""
     clock_steps: list[tuple[int, int]] = []
     """When all wall clocks were set, and by how many milliseconds."""
+    clock_jumps: list[int] = []
+    """When single wall clocks were set."""
     after_restarts: list[tuple[int, str, int]] = []
     """The takeovers at which at least half of the answering replicas had only wall clocks to tell the shard's time.
 

@@ -6,7 +6,7 @@ import pytest
 
 from tests.simulation.checkers import verdict
 from tests.simulation.checkers.common import stepped_ms
-from tests.simulation.history import Delay, GotMessage
+from tests.simulation.history import Delay, GotMessage, Takeover
 from tests.simulation.story import D, F, S, Story
 
 
@@ -148,13 +148,23 @@ def test_two_holders_are_allowed_within_the_skew_of_clocks() -> None:
     assert story.found() == []
 
 
-def test_a_delivery_that_arrives_after_the_next_one() -> None:
-    story = Story()
+@pytest.mark.parametrize(
+    ("facts", "found"),
+    [
+        ({}, ["holders"]),
+        ({"skew_ms": 3_000}, ["holders"]),
+        ({"skew_ms": 3_000, "clock_jumps": [500_000], "takeovers": [Takeover(2_000_000, F, "a", "b")]}, ["holders"]),
+        ({"skew_ms": 3_000, "clock_jumps": [2_000_000]}, []),
+        ({"skew_ms": 3_000, "takeovers": [Takeover(2_000_000, S, "a", "b")]}, []),
+    ],
+)
+def test_a_delivery_that_arrives_after_the_next_one(facts: dict[str, object], found: list[str]) -> None:
+    story = Story(**facts)
     story.send(S, "a", 1)
     story.receive(S, ("a", 1, 1, 1), at=(1_000, 5_000))
     story.receive(S, ("a", 1, 1, 2), at=(2_500, 2_600))
     story.delete(S, 1, 2)
-    assert story.found() == ["holders"]
+    assert story.found() == found
 
 
 def test_one_delivery_to_two_clients_is_two_holders() -> None:

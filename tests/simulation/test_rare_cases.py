@@ -24,7 +24,8 @@ from tests.simulation.cluster.cluster import SHARD
 from tests.simulation.cluster.loop import SECOND
 from tests.simulation.cluster.sharded_world import ShardedWorld
 from tests.simulation.cluster.virtual_cluster import World
-from tests.simulation.outages.script import Script, fault
+from tests.simulation.outages.script import BEGIN_US, Script, fault
+from tests.simulation.plan import Fault
 from tests.simulation.test_task_rules import LEASE_MS, AuditedShard, failed_family
 from tests.unit.distribution_manager.core.consensus.test_delegations import SEND, TRIP_MS, distant
 from tests.unit.distribution_manager.core.consensus.test_shard_time import (
@@ -171,6 +172,12 @@ def test_two_replicas_that_agree_outvote_all_clocks_that_were_set_back() -> None
     world.crash("m1")
     assert receive(world, "m2") == []
     assert_hidden_for_its_time(world, received_ms)
+
+
+def test_no_receive_is_answered_late_after_a_manager_s_clock_has_stood_still() -> None:
+    """The checkers alone judge. The stop is shorter than the difference between the clocks."""
+    run = Script(Fault(BEGIN_US, "clock_stop", 2 * SECOND, 5), visible_ms_min=0, skew_ms=3_000, clients=20)
+    assert {manager for one in run.history.faults for manager, _ in one.links} == {"mb"}
 
 
 def test_messages_stay_for_their_whole_retention_period() -> None:

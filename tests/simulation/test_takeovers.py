@@ -146,6 +146,13 @@ def test_no_shard_moves_when_one_node_is_down() -> None:
     assert [one.links for one in run.history.faults] == [{("ma", "nc"), ("mb", "nc"), ("mc", "nc")}]
 
 
+def test_no_shard_moves_when_a_restored_etcd_names_a_former_owner() -> None:
+    """The checker alone judges. Where calls must succeed, a restore excuses nothing."""
+    faults = fault("etcd_restore", 8), fault("owner_pause", 1, after_s=0.1)
+    run = Script(*faults, think_us=300 * MS, promises_success=True)
+    assert run.managers["mb"].core.records_restored
+
+
 @pytest.mark.parametrize(
     ("kind", "regions", "links"),
     [
@@ -153,6 +160,8 @@ def test_no_shard_moves_when_one_node_is_down() -> None:
         ("link_cut", "bc", {("mb", "nc"), ("mc", "nb"), ("ma", ETCD), ("mb", ETCD), ("mc", ETCD)}),
         ("heirs_cut", "a", {("mb", ETCD), ("mc", ETCD)}),
         ("watch_lag", "a", set()),
+        ("clock_jump", "a", set()),
+        ("clocks_set", "a", set()),
     ],
 )
 def test_what_a_fault_reaches(kind: str, regions: str, links: set[tuple[str, str]]) -> None:

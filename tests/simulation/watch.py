@@ -403,9 +403,10 @@ def _with_commit(replication: Replication, seq: int) -> Replication:
 class WatchedReplica(Replica):
     def advance(self, seq: int, results: EntryResults | None) -> None:
         before = self.committed.seq
-        if seq <= before or self.quarantined:
+        if seq <= before:
             return
-        entries = [self.unapplied[number].entry for number in range(before + 1, seq + 1)]
+        # A suspended replica has put an entry aside.
+        entries = [self.unapplied[number].entry for number in range(before + 1, seq + 1) if number in self.unapplied]
         super().advance(seq, results)
         watch = Watch.current
         assert watch is not None

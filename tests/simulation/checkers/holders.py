@@ -49,16 +49,23 @@ def check_holders(history: History) -> list[tuple[str, str]]:
                 elif other.completed_us < until_us - early_ms * MS:
                     text = f"{got.body} (key {key}): for {op.visible_ms} ms in {op.number}, again in {other.number}"
                     found.append(("holders", text))
-                elif op.visible_ms and not op.attempt and _is_late(op, other, history.skew_ms):
+                elif op.visible_ms and not op.attempt and _is_late(history, op, other):
                     text = f"{got.body} (key {key}): delivery {got.delivery} in {op.number} came after {other.number}"
                     found.append(("holders", text))
     return found
 
 
-def _is_late(op: Op, later_delivery: Op, skew_ms: int) -> bool:
+def _is_late(history: History, op: Op, later_delivery: Op) -> bool:
+    """Skew counts only if a clock was set during the receive, or the queue got a new owner."""
     assert op.completed_us is not None
     assert later_delivery.completed_us is not None
-    return later_delivery.completed_us + (skew_ms + ANSWER_MS_MAX) * MS < op.completed_us
+    late_ms = (op.completed_us - later_delivery.completed_us) / MS - ANSWER_MS_MAX
+    if late_ms <= 0:
+        return False
+    takeovers_us = (one.at_us for one in history.takeovers if one.shard.startswith(op.queue))
+    changes_us = (*takeovers_us, *history.clock_jumps, *(at_us for at_us, _ in history.clock_steps))
+    has_changed = any(op.invoked_us <= at_us <= op.completed_us for at_us in changes_us)
+    return late_ms > (history.skew_ms if has_changed else min(history.skew_ms, op.visible_ms * DRIFT))
 
 
 def _held_until_us(
