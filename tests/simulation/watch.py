@@ -10,7 +10,7 @@ Invariants checked here:
 - A node that joins a set holds all committed entries. No member retires.
 - No receive is answered empty while messages are there.
 - State machines with the same log have the same digest.
-- Shards keep to their sizes (shards/sizes.py).
+- Shards keep to their sizes (shards/sizes.py), and their time does not run ahead (shard_times.py).
 """
 
 from __future__ import annotations
@@ -99,6 +99,7 @@ from shadowq.protocol.node_messages import (
 )
 from tests.simulation.history import Delay
 from tests.simulation.late_appends import unwitnessed_pauses
+from tests.simulation.shard_times import ShardTimes
 from tests.simulation.shards import sizes
 from tests.simulation.tasks.evidence import Applied
 
@@ -152,6 +153,7 @@ class Watch:
         """By attempt: the last entry that a replica has committed before its owner."""
         self.at_delegation: Callable[[str], None] | None = None
         """Is called once, with the region of the next owner that delegates an uncommitted entry."""
+        self.times = ShardTimes(self)
         self.entries = 0
         self.suspicions = 0
         self.replica_moves = Counter[str]()
@@ -172,6 +174,8 @@ class Watch:
         if known is None:
             entries[seq] = entry
             self.entries += 1
+            if seq - 1 in entries:
+                self.times.applied(shard, entries[seq - 1], entry)
             for operation in entry.operations:
                 if type(operation.command) is Receive:
                     self.on_confirmed(entry.sessions[operation.session].id, shard)
@@ -576,6 +580,7 @@ class WatchedLeader(leader_module.Leader):
     def open(self, takeover: Takeover, *others: Any) -> None:
         if Watch.current is not None:
             world = Watch.current.world
+            world.watch.times.taken(takeover, self._env.now.monotonic_ms)
             waited = {node.name: node.waited[self.shard] for node in world.node_list if self.shard in node.waited}
             lost = unwitnessed_pauses(takeover.fenced, waited) + _own_steps_back(world, takeover)
             answers = takeover.fenced.values()
