@@ -16,7 +16,7 @@ from pathlib import Path
 from types import CodeType
 from unittest.mock import patch
 
-from tests.simulation.mutation import ROOT, edited
+from tests.simulation.mutation import MOVES_MODEL, ROOT, edited
 
 TRIAL_CPU_S_MAX = 300
 YOUNG_OBJECTS_MAX = 200_000
@@ -45,6 +45,10 @@ def _simulate(kind: str, name: str) -> str:
         raise Found(f"{check}: {text}")
 
     profile, _, seed = name.partition(" ")
+    if profile == MOVES_MODEL:
+        from tests.simulation.moves import examples
+
+        return examples.run_seed(int(seed)).failure
     try:
         with patch.object(Watch, "violation", stop):
             report = run_kept(name) if kind == "kept" else run_seed(int(seed), profile)

@@ -10,6 +10,8 @@ ROOT = Path(__file__).resolve().parents[2]
 MANAGER = "distribution_manager/core"
 NODE = "shadow_nodes/core"
 STORAGE = "shadow_nodes/storage"
+MOVES_MODEL = "moves-model"
+"""The seeds of this profile are those of ``make moves``."""
 
 type Edit = tuple[str, str, str]
 

@@ -6,6 +6,7 @@ from tests.simulation.asynchronous.mutations import ASYNC_MUTATIONS
 from tests.simulation.delegation_mutations import DELEGATION_MUTATIONS
 from tests.simulation.flows.mutations import FLOW_MUTATIONS
 from tests.simulation.hunt import main
+from tests.simulation.moves.mutations import MOVE_MUTATIONS
 from tests.simulation.mutation import MANAGER, NODE, STORAGE, Mutation
 from tests.simulation.outages.mutations import CLAIM_MUTATIONS, VERDICT_MUTATIONS
 from tests.simulation.pause_mutations import PAUSE_MUTATIONS
@@ -630,6 +631,7 @@ MUTATIONS = (
     *DELEGATION_MUTATIONS,
     *PAUSE_MUTATIONS,
     *UNDO_MUTATIONS,
+    *MOVE_MUTATIONS,
     *ASYNC_MUTATIONS,
     *FLOW_MUTATIONS,
     *TOPIC_MUTATIONS,

@@ -50,3 +50,20 @@ def test_a_move_that_drops_an_option_is_found_and_shrunk(monkeypatch, lost, opti
     assert (shortest.kind, shortest.setup) == (kind, Setup())
     assert steps[1] not in shortest.steps
     assert Step(3, "copy", {"queue": "orders", "into": "other"}) in shortest.steps
+
+
+ORDERS = {"queue": "orders"}
+KEYED = ("send", ORDERS | {"key": "k"})
+RARE_MOVES = {
+    "due": [("send", ORDERS | {"due": "until"}), ("purge", ORDERS), ("undo", ORDERS)],
+    "key": [KEYED, ("move", ORDERS | {"into": "other"}), KEYED, ("move", {"queue": "other", "into": "orders"})],
+}
+
+
+@pytest.mark.parametrize("name", RARE_MOVES)
+def test_a_move_that_few_seeds_reach(name):
+    """The model alone judges, so that a mutation can show that it does."""
+    steps = [*RARE_MOVES[name], ("receive", ORDERS | {"most": 10, "then": "hold"})]
+    example = run_steps(1, Setup(), [Step(number, *one) for number, one in enumerate(steps, 1)])
+    assert not example.kind, example.failure
+    assert example.reached["arrival: undo"] == 1 or example.reached["arrival: move"] == 2
