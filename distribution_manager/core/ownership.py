@@ -73,6 +73,8 @@ class Ownership:
         """The epoch of an owner that is gone, since when we wait for our turn, and how long each before us gets."""
         self._given_up: dict[ShardKey, int] = {}
         """The epoch of a hinted owner that does not serve the shard. Nodes would name it again: a claim goes above."""
+        self._succeeded: dict[ShardKey, Token] = {}
+        """The lock under which this process has lost a shard to a claim. A new snapshot of etcd drops the hint."""
         self._claimed: dict[ShardKey, int] = {}
         """The claimed shards whose records are not written yet, the oldest first, and from when they may be."""
         self._opening: set[ShardKey] = set()
@@ -148,7 +150,7 @@ class Ownership:
         ours = holder is not None and holder.manager == env.me.manager
         is_others = holder is not None and not ours
         epoch, latest = directory.epoch_and_owner(shard)
-        had_successor = ours and epoch > record.epoch
+        had_successor = ours and (epoch > record.epoch or self._succeeded.get(shard) == record.token)
         if self._follows_hint(shard, record) or is_running_rival(env, shard, record, holder):
             self._orphaned_since.pop(shard, None)
             return None
@@ -272,6 +274,7 @@ class Ownership:
         shard = takeover.shard
         self._orphaned_since.pop(shard, None)
         self._given_up.pop(shard, None)
+        self._succeeded.pop(shard, None)
         self.takeovers += cause != change_reasons.CREATED
         owner = self.owners[shard] = ShardOwner(self._env, takeover, cause)
         self.active[shard] = owner
@@ -399,6 +402,8 @@ class Ownership:
         self._env.timers.forget(shard)
         self._env.sealed.discard(shard)
         self.losses += owner.has_led and not owner.state.sealed and shard in self._env.directory.shards
+        if self.claimant(shard) not in (None, self._env.me):
+            self._succeeded[shard] = self._env.directory.shards[shard][0].token
         if (winner := self.claimant(shard) or self._suspected_winner(owner)) is not None and winner != self._env.me:
             self._env.failures.backoff.lost_to(winner.manager, self._env.now.monotonic_ms)
         if shard in self._env.directory.shards and health_of(self._env, shard, owner.record, self._env.me).delay_ms:
@@ -424,5 +429,6 @@ class Ownership:
             owner.lose()
         self._orphaned_since.pop(shard, None)
         self._given_up.pop(shard, None)
+        self._succeeded.pop(shard, None)
         self._granted.pop(shard, None)
         self._env.failures.backoff.forget(shard)

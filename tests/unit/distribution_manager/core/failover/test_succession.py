@@ -279,6 +279,15 @@ def test_a_successor_is_found_by_managers_that_have_forgotten_it():
     assert world.ask(send("x"), manager="m3") == DONE
 
 
+def test_a_former_owner_that_has_forgotten_its_successor_spares_it_when_etcd_is_back():
+    world = replaced_without_etcd()
+    token = world.managers["m2"].owners[SHARD].record.token
+    world.loses = lambda source, target, message: {source, target} == {"etcd", "m2"}
+    world.managers["m1"].core.directory.refute_hint(SHARD, world.managers["m2"].core.env.me)  # A snapshot does so.
+    assert world.ask(send("x"), manager="m1") == DONE
+    assert (owners(world), world.managers["m2"].owners[SHARD].record.token) == (["m2"], token)
+
+
 def test_the_promise_to_a_claim_that_has_lost_needs_no_etcd_either(rivals):
     """m2 and m3 both claim. m3's greater epoch stays on one replica, and deposes m2 when their link is back."""
     world = rivals
