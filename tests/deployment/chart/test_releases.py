@@ -22,7 +22,8 @@ from tests.waiting import wait_for
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
 
 WAIT_S = 60
-NO_QUORUM = ("ServiceUnavailable", "InternalError")
+NO_QUORUM = ("ServiceUnavailable", "InternalError", "ConnectionClosedError")
+"""After a few seconds without a majority, a manager is not ready, and its Service has no endpoint."""
 
 
 @pytest.fixture(autouse=True)
