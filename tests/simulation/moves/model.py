@@ -185,6 +185,15 @@ class Model:
         parents = (one for one in self.stays if one.queue is stay.queue and one.send in stay.send.parents)
         return [one for one in parents if self.has_twin(one)]
 
+    def _may_have_lost_parent(self, stay):
+        """Copies of a task share their id, so an undo may make any of them wait for the dependency of one."""
+        here = [one for one in self.stays if one.queue is stay.queue]
+        linked = {
+            parent for one in here if one.send is stay.send and one.copy is not stay.copy for parent in one.linked
+        }
+        undone = [one for one in here if one.way == "undo" and one.send in linked and one.arrived_s > stay.arrived_s]
+        return any(one.end not in ("", "done") for one in (*self._twin_parents(stay), *undone))
+
     def has_succeeded(self, send):
         return any(one.send is send and one.end == "done" and not one.is_undone for one in self.stays)
 
@@ -309,7 +318,7 @@ class Model:
         left = self.live(queue)
         here = {one.send for one in left}
         excused = {one for one in left if one.unmet - here or (queue.fifo and one.is_orphan and one.unmet)}
-        excused |= {stay for stay in left if any(one.end not in ("", "done") for one in self._twin_parents(stay))}
+        excused |= {stay for stay in left if self._may_have_lost_parent(stay)}
         for _ in left:
             for stay in left:
                 others = [*self.ahead_of(stay), *self.rivals(stay.send, queue)]
@@ -392,7 +401,7 @@ class Model:
         reasons = {
             "deadline": self.is_late(stay),
             "attempts": self.is_exhausted(stay) and doing == "receive",
-            "dependency": stay.unmet - here or any(one.end not in ("", "done") for one in self._twin_parents(stay)),
+            "dependency": stay.unmet - here or self._may_have_lost_parent(stay),
             "unique key": stay.row is None and stay.queue.dead is not None and rivals,
         }
         return next((why for why, applies in reasons.items() if applies), "")

@@ -42,6 +42,12 @@ MOVE_MUTATIONS = tuple(
             "blocks = False",
         ),
         (
+            "a task fails when its undone dependency comes back",
+            f"{NODE}/machine/tasks/dependencies.py",
+            "    _break_cycle(state, task)\n\n\ndef _note_for_return",
+            "    _go_on(state, task, 'undone')\n\n\ndef _note_for_return",
+        ),
+        (
             "a replayed task does not wait for its replayed dependency",
             REPLAYED,
             "chosen.append((arrival, after))",
