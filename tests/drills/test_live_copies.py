@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 import subprocess
+import time
 from collections import Counter, deque
 from collections.abc import Iterator
 from contextlib import closing
@@ -27,14 +29,12 @@ from shadow_nodes.storage.data_directory import (
     CONDEMNED,
     DATABASE,
     MARK,
-    RUNNING,
     SEGMENT_MARK,
     SEGMENTS,
     WAL,
     DirectoryLock,
 )
 from shadow_nodes.storage.database.tables import PAGE_BYTES
-from shadow_nodes.storage.last_write_marker import witnesses
 from shadow_nodes.storage.opening import open_locked
 from shadowq.protocol.commands import (
     Batch,
@@ -213,19 +213,23 @@ def test_copies_that_are_written_over_the_crashed_files(tmp_path: Path) -> None:
 def test_copies_of_the_files_of_the_first_release(tmp_path: Path) -> None:
     """Written over the originals, a few do open as a state that it never had: see unmarked_copies.py."""
 
-    def outcome(folder: Path) -> str:
-        found = history.outcome(folder)
-        for path in [folder / RUNNING, *(witness.path for witness in witnesses(folder))]:
-            path.unlink(missing_ok=True)
+    def outcome_over_originals() -> str:
+        """Opening migrates the files, so it gets a copy. Later times make that look like the originals."""
+        opened = shutil.copytree(mixed, tmp_path / "opened")
+        for name in (MARK, WAL):
+            os.utime(opened / name, (time.time() + 1,) * 2)
+        found = history.outcome(opened)
+        shutil.rmtree(opened)
         return found
 
-    data = tmp_path / "data"
+    data, mixed = tmp_path / "data", tmp_path / "mixed"
+    mixed.mkdir()
     unpack(load_releases()[0].commit, tmp_path / "tree")
     node = Process(data, python=python_of(tmp_path / "tree"), more=["--log-retained-bytes", "1048576"])
     history, copies = asyncio.run(copy_and_kill(node, data, 1))
-    assert outcome(data) == ONCE_HAD
+    assert history.outcome(data) == ONCE_HAD
     for number, (option, names) in enumerate(product(["-r", "-a"], permutations([DATABASE, WAL, MARK]))):
         (other := tmp_path / str(number)).mkdir()
         subprocess.run(["cp", option, *(copies[1] / name for name in names), other], check=True)
-        assert outcome(other) == REFUSED
-    assert_none_is(FOUND_LATE, {order: outcome(data) for order in mixtures(copies, data)})
+        assert history.outcome(other) == REFUSED
+    assert_none_is(FOUND_LATE, {order: outcome_over_originals() for order in mixtures(copies, mixed)})

@@ -48,8 +48,13 @@ LOSS = {"ShadowQProcessDown", "ShadowQReplicasMissing"}
 """The alerts that the loss of a region must raise."""
 SLOWNESS = {"ShadowQProcessorBusy", "ShadowQMessagesWait"}
 """What a busy machine may raise at any time."""
-WITHOUT_SERIES = {"shadowq_issuer_up", "shadowq_queue_outbox_stalled_seconds"}
-"""This cluster has no OIDC issuer, and nothing in an outbox."""
+WITHOUT_SERIES = {
+    "shadowq_issuer_up",
+    "shadowq_queue_outbox_stalled_seconds",
+    "shadowq_queue_paused_retention_ratio",
+    "shadowq_node_history_short",
+}
+"""This cluster has no OIDC issuer, nothing in an outbox, no paused queue, and all of its history."""
 WHILE_IN_TROUBLE = {"shadowq_link_impaired", "shadowq_saturation_seconds", "shadowq_saturation_queue_ratio"}
 WITHIN_S = 120.0
 MACROS = {"$__rate_interval": "10s", "$queue": ".*"}
@@ -202,7 +207,8 @@ def test_a_lost_region_raises_the_right_alerts_until_it_is_back(
         check_conventions(cluster)
         wait_for(lambda: any(map(receiver.trace, monitoring.exemplars())), WITHIN_S, "an exemplar leads to its trace")
         assert {name for name in metrics_of_rules() if not monitoring.query(name)} == WITHOUT_SERIES
-        assert {metric.name for metric in metrics_of("manager")} >= WITHOUT_SERIES | WHILE_IN_TROUBLE
+        declared = {metric.name for kind in ("manager", "node") for metric in metrics_of(kind)}
+        assert declared >= WITHOUT_SERIES | WHILE_IN_TROUBLE
         assert monitoring.alerts() <= SLOWNESS, "nothing is wrong"
         cluster.kill(f"manager-{LOST}", f"node-{LOST}")
         wait_for(lambda: monitoring.alerts("pager") >= LOSS, WITHIN_S, f"{LOSS}")
