@@ -41,6 +41,8 @@ LEFT_OUT: dict[str, dict[str, str]] = {
         "test_redis_backend.py::test_pubsub_subscribe_churn_while_draining": ON_REDIS_TOO,
         "test_redis_backend.py::test_pubsub_reentrant_cancel_from_finalizer": ON_REDIS_TOO,
         "test_tasks.py::test_tasks::test_revoked_by_headers_complex_canvas": ON_REDIS_TOO,
+        "test_tasks.py::test_trace_log_arguments": f"it waits 10 ms for the worker's log, and {ON_REDIS_TOO}",
+        "test_worker.py::test_pidbox_reset_after_repeated_control_errors": ON_REDIS_TOO,
     },
 }
 """For each project: tests under t/integration/, and why they are not run."""
@@ -50,9 +52,6 @@ LEFT_OUT_OF_RESULTS = {
     "test_canvas.py::test_chord::test_chord_on_error": IN_REDIS,
     "test_canvas.py::test_chord::test_generator": "it expects a header to run before its generator has ended",
     "test_tasks.py::test_task_redis_result_backend::test_asyncresult_forget_cancels_subscription": IN_REDIS,
-    "test_tasks.py::test_trace_log_arguments": (
-        "after the tests of errors, the test worker no longer passes on the log of its child. That is so on Redis, too"
-    ),
     "test_tasks.py::test_task_redis_result_backend::test_asyncresult_get_cancels_subscription": IN_REDIS,
 }
 
