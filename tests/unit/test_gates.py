@@ -89,7 +89,7 @@ def test_a_skipped_gate_fails_in_ci(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_a_skipped_long_test_fails_in_the_rest(tmp_path: Path) -> None:
     skips = "import pytest\n@pytest.mark.long\ndef test_long(): pytest.skip()\ndef test_short(): pytest.skip()\n"
-    (tmp_path / "test_skips.py").write_text(skips)
+    (tmp_path / "test_gates.py").write_text(skips)
     done = run(
         sys.executable, "-m", "pytest", "-p", "tests.conftest", cwd=tmp_path, TEST_REST="1", PYTHONPATH=str(ROOT)
     )

@@ -9,11 +9,13 @@ from tools.verdicts import git, main
 
 MAKEFILE = """
 good:
-	@echo "$(ARGS)" >>build/runs; echo "==== 2 passed, 1 skipped in 0.31s ===="
+	@echo "$(ARGS)$(SEEDS)" >>build/runs; echo "==== 2 passed, 1 skipped in 0.31s ===="
 skipped:
 	@echo "==== 1 passed in 0.31s ===="; echo "==== 3 skipped in 61.00s (0:01:01) ===="
 mended:
 	@echo "its words" >&2; test -e build/mended
+untidy:
+	@touch left
 """
 
 
@@ -33,7 +35,8 @@ def repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def verdicts(capsys: pytest.CaptureFixture[str], *targets: str) -> tuple[int, list[str]]:
-    status = main(list(targets))
+    main("run", *targets)
+    status = main("show", *targets)
     return status, [row.split()[1] for row in capsys.readouterr().out.splitlines()[-len(targets) :]]
 
 
@@ -55,7 +58,15 @@ def test_a_run_that_only_skips_has_not_passed(capsys: pytest.CaptureFixture[str]
 def test_a_verdict_is_on_the_whole_target_and_the_committed_files(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("ARGS", "-k few")
     monkeypatch.setenv("MAKEFLAGS", "-- ARGS=few")
-    assert (main(["good"]), Path("build/runs").read_text()) == (0, "\n")
+    monkeypatch.setenv("SEEDS", "1-1")
+    assert (main("run", "good"), Path("build/runs").read_text()) == (0, "\n")
     Path("untracked").touch()
     with pytest.raises(SystemExit, match="differ from commit"):
-        main(["good"])
+        main("show", "good")
+
+
+def test_a_target_that_has_not_run_or_has_changed_a_file_has_no_verdict(capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit, match="differ from commit"):
+        main("run", "untidy", "good")
+    Path("left").unlink()
+    assert (main("show", "untidy", "good"), capsys.readouterr().out.count("NOT RUN")) == (1, 2)
