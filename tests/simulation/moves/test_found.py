@@ -112,3 +112,12 @@ def test_found(name):
     example = run_steps(1, setup, [Step(number, *one) for number, one in enumerate(steps, 1)])
     assert not example.kind, str(example)
     assert not example.reached["end: failed"] - steps.count(FAIL)
+
+
+def test_the_copy_that_stands_in_for_an_undone_task_fails_with_its_dependency():
+    other = {"queue": "other"}
+    swallow = ("receive", other | {"then": "swallow"})
+    steps = [CHARGE, SHIP, ("copy", OUT), swallow, SWALLOW, ("move", OUT), swallow, ("undo", other)]
+    steps.append(("delete", other | {"body": "m1"}))
+    example = run_steps(1, Setup(), [Step(number, *one) for number, one in enumerate(steps, 1)])
+    assert (example.failure, example.reached["failure: dependency"]) == ("", 1), str(example)
