@@ -100,7 +100,7 @@ release: .venv-release/.ready ## build and tag a release; uploads nothing (see C
 
 clean: ## remove virtual environments, caches and build output; data directories stay
 	rm -rf .venv .venv-*
-	rm -rf .aws-sdk-cpp .brokers .kubernetes .minio .postgresql .python3.15 build dist *.egg-info client/build client/*.egg-info
+	rm -rf .aws-sdk-cpp .brokers .hashicorp .kubernetes .minio .postgresql .python3.15 build dist *.egg-info client/build client/*.egg-info
 	rm -rf .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage*
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
@@ -167,8 +167,8 @@ test-rest: $(READY) ## these targets and bench-smoke, with a table of verdicts; 
 WITH_OWN_TARGET := deployment drills simulation \
 	$(addprefix integration/,console kafka conformance/clients/test_resends.py test_backup_in_minio.py)
 test-long: $(READY) long-programs npm-packages ## the tests marked "long" that no other target runs
-	@$(INSTALL) postgresql-15 postgresql-newest
-	PATH="$(CURDIR)/tools/console/node_modules/.bin:$$PATH" $(BIN)/pytest -n 2 --dist loadfile -m long \
+	@$(INSTALL) postgresql-15 postgresql-newest terraform
+	PATH="$(CURDIR)/.hashicorp/bin:$(CURDIR)/tools/console/node_modules/.bin:$$PATH" $(BIN)/pytest -n 2 --dist loadfile -m long \
 		$(addprefix --ignore tests/,$(WITH_OWN_TARGET)) -rsfE --durations=12 $(ARGS)
 
 test-long-drills: $(READY) long-programs ## the drills marked "long", one at a time
@@ -197,8 +197,10 @@ moves: $(READY) ## random undos, replays, moves and redrives against a model (10
 	$(BIN)/python -m tests.simulation.moves --seeds $(SEEDS) --jobs $(JOBS) $(ARGS)
 
 # For another version of PostgreSQL, put its initdb first on the PATH.
-test-postgresql: $(READY) long-programs ## the drills again, with every node on PostgreSQL
-	$(BIN)/pytest -rsfE --on-postgresql tests/drills -k "not (postgresql or planted)" $(ARGS)
+OF_THE_STORE := backup failover full_disk full_memory healing history restored_disks rolling_upgrade shards topics
+test-postgresql: $(READY) long-programs ## the drills that crash, fill or copy a node's store, again on PostgreSQL
+	$(BIN)/pytest -rsfE --durations=12 --on-postgresql $(OF_THE_STORE:%=tests/drills/test_%.py) \
+		$(patsubst %,tests/drills/test_doctor.py::test_a_%_disk,full slow) -k "not million" $(ARGS)
 
 test-resends: $(READY) ## Go, Ruby, PHP and C++ clients that lose answers; needs Debian and micromamba
 	@$(INSTALL) aws-sdk-cpp aws-sdk-go aws-sdk-ruby async-aws
@@ -240,9 +242,10 @@ CHART_PATH := PATH="$(CURDIR)/.kubernetes/bin:$(CURDIR)/$(BIN):$$PATH"
 test-chart: $(READY) chart-programs postgresql ## lint, install and upgrade the Helm chart on a real Kubernetes control plane
 	$(CHART_PATH) $(BIN)/pytest -rs --durations=3 tests/deployment/chart $(ARGS)
 
-test-terraform: $(READY) chart-programs postgresql ## terraform/ on local test machines
-	@$(INSTALL) mkfs.xfs
-	$(CHART_PATH) $(BIN)/pytest -rs $(addprefix tests/deployment/,test_aws.py test_aws_small.py test_examples.py) $(ARGS)
+test-terraform: $(READY) postgresql ## terraform/ on local test machines
+	@$(INSTALL) ip mkfs.xfs terraform
+	PATH="$(CURDIR)/.hashicorp/bin:$(CURDIR)/$(BIN):$$PATH" $(BIN)/pytest -n 2 --dist worksteal -rsfE --durations=13 \
+		$(addprefix tests/deployment/,test_aws.py test_aws_small.py test_examples.py) $(ARGS)
 
 # Skipped without root on Debian. It installs packages only inside its machines.
 test-production: $(READY) ## follow docs/production.md and docs/init.md on local test machines; 45 minutes
@@ -344,7 +347,8 @@ chart-programs:
 COMMA := ,
 
 # $(call pip,DIRECTORY) installs the versions of uv.lock. It leaves out the lock's URLs, so any package index will do.
-pip = $(1)/bin/python -m pip install --quiet --constraint $(1)/constraints.txt
+# Compiling all modules would take longer than the rest of the installation, and most are never imported.
+pip = $(1)/bin/python -m pip install --quiet --no-compile --constraint $(1)/constraints.txt
 
 # $(call environment,PYTHON,PIP_OPTIONS) fills the target's directory.
 # Its pip.conf pins the tools that build packages, also for the tests that build some.

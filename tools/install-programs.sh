@@ -55,6 +55,7 @@ for name in "$@"; do
         aws-sdk-ruby) debian ruby ruby && libraries ruby-aws-sdk-core ;;
         async-aws) debian php php-cli && libraries php-curl php-xml php-async-aws-sqs ;;
         minio) conda_forge .minio mc minio-server minio-client ;;
+        terraform) conda_forge .hashicorp terraform terraform==1.15.5 terraform-provider-aws==5.100.0 ;;
         python3.15) python3.15 -c 'import ensurepip' 2>/dev/null || conda_forge .python3.15 python3.15 python==3.15.1 ;;
         *) echo "$0: unknown program: $name" >&2; exit 2 ;;
     esac || echo "$name: not installed"

@@ -100,7 +100,10 @@ class Deployment:
         self.write("terraform.tfvars.json", json.dumps({"endpoint": endpoint}))
 
     def values(self, kind: str) -> list[dict[str, Any]]:
-        return [item["values"] for item in self.resources(kind)]
+        """The attributes of each resource of that kind. ``terraform show`` would start a provider, for seconds."""
+        resources = json.loads((self._folder / "terraform.tfstate").read_text())["resources"]
+        chosen = [one for one in resources if (one["mode"], one["type"]) == ("managed", kind)]
+        return [instance["attributes"] for one in chosen for instance in one["instances"]]
 
     def check_roles(self) -> None:
         """Each machine's role allows all that its boot script does, and no secret that only others need."""
@@ -133,19 +136,10 @@ class Deployment:
 
     def instances(self) -> dict[str, dict[str, Any]]:
         """Machine -> its instance, as Terraform knows it."""
-        return {item["values"]["tags"]["Name"]: item["values"] for item in self.resources("aws_instance")}
+        return {one["tags"]["Name"]: one for one in self.values("aws_instance")}
 
     def volumes(self) -> set[str]:
-        return {item["values"]["id"] for item in self.resources("aws_ebs_volume")}
-
-    def resources(self, kind: str) -> Iterator[dict[str, Any]]:
-        modules = [json.loads(self.run("terraform", "show", "-json"))["values"]["root_module"]]
-        while modules:
-            module = modules.pop()
-            modules += module.get("child_modules", [])
-            yield from (
-                item for item in module.get("resources", []) if item["type"] == kind and item["mode"] == "managed"
-            )
+        return {one["id"] for one in self.values("aws_ebs_volume")}
 
     def secret(self, name: str) -> str:
         """Its value; "" until some machine has made it."""
@@ -278,7 +272,7 @@ def test_existing_vpcs_keep_their_volumes(deployment: Deployment) -> None:
     assert "backups = module.NAME.backups" in deployment.refused(*options)
 
     # the policy for snapshots selects the data volumes
-    policies = [item["values"]["policy_details"][0] for item in deployment.resources("aws_dlm_lifecycle_policy")]
+    policies = [one["policy_details"][0] for one in deployment.values("aws_dlm_lifecycle_policy")]
     assert [policy["schedule"][0]["retain_rule"][0]["count"] for policy in policies] == [7] * 4
     ((tag, value),) = policies[0]["target_tags"].items()
     selected = f"ec2 describe-volumes --region=eu-west-1 --filters Name=tag:{tag},Values={value}"
@@ -360,11 +354,11 @@ def test_a_region_with_a_name_moves_from_aurora_and_back(deployment: Deployment,
         server.sql("CREATE DATABASE shadowq OWNER shadowq")
         server.sql("ALTER USER shadowq CREATEROLE")  # like Aurora's master user, it is no superuser
         deployment.run("terraform", "apply", *options, used)
-        records = {item["values"]["set_identifier"] for item in deployment.resources("aws_route53_record")}
+        records = {one["set_identifier"] for one in deployment.values("aws_route53_record")}
         assert records >= {"us-east-1", "primary", "secondary"}
         deployment.check_roles()
-        (database,) = deployment.resources("aws_rds_cluster")
-        master = database["values"]["master_user_secret"][0]["secret_arn"]
+        (database,) = deployment.values("aws_rds_cluster")
+        master = database["master_user_secret"][0]["secret_arn"]
         value = json.dumps({"username": "shadowq", "password": PASSWORD})
         deployment.aws(f"secretsmanager put-secret-value --secret-id={master}", f"--secret-string={value}")
 

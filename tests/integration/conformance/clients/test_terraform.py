@@ -18,7 +18,7 @@ from .conftest import HERE, Clients, run
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
-PLUGINS = ("/opt/tf-plugins", "/usr/share/terraform/plugins", "/usr/local/share/terraform/plugins")
+PLUGINS = (Path(__file__).parents[4] / ".hashicorp/plugins", Path.home() / ".terraform.d/plugins")
 PROVIDER = "registry.terraform.io/hashicorp/aws"
 
 
@@ -26,10 +26,10 @@ def plugins() -> str:
     """The directory of plugins that has the provider. Without it the test is skipped: the download is large."""
     if shutil.which("terraform") is None:
         pytest.skip("there is no terraform on this machine")
-    for folder in (*PLUGINS, str(Path.home() / ".terraform.d/plugins")):
-        if (Path(folder) / PROVIDER).is_dir():
-            return folder
-    pytest.skip(f"there is no {PROVIDER} in {', '.join(PLUGINS)}")
+    for folder in PLUGINS:
+        if (folder / PROVIDER).is_dir():
+            return str(folder)
+    pytest.skip(f"there is no {PROVIDER} in {' or '.join(map(str, PLUGINS))}")
 
 
 def test_queues(clients: Clients, benches: dict[str, Bench], tmp_path: Path) -> None:
