@@ -129,7 +129,7 @@ test-timed: $(READY) ## the tests that depend on timing
 	$(call PART,$(TIMED))
 
 # These tests often wait for processes, disks and timers. Their folders' order puts the longest files first.
-test-untimed: $(READY) postgresql ## all other tests; installs SQS clients into .pytest_cache
+test-untimed: $(VENV)/.compiled postgresql ## all other tests; installs SQS clients into .pytest_cache
 	@$(INSTALL) rsync
 	$(call PART,-n 4 --dist loadfile --no-loadscope-reorder $(addprefix --ignore ,$(VIRTUAL_TIME) $(TIMED)))
 
@@ -367,6 +367,11 @@ endef
 
 .venv/.ready: pyproject.toml uv.lock
 	$(call environment,$(PYTHON),--editable . --group dev)
+	@touch $@
+
+# Otherwise each worker of the first run would compile the same modules. That run reports the errors.
+$(VENV)/.compiled: $(READY)
+	@$(BIN)/python -m pytest --collect-only $(addprefix --ignore ,$(VIRTUAL_TIME)) >/dev/null || true
 	@touch $@
 
 # It lacks only onnxruntime.

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from shadowq.protocol.versions import OLDEST_PEER
 from shadowq_tools.drills.report.signature import verify
 from shadowq_tools.drills.workload import make_client
 from shadowq_tools.local_cluster.cluster import LocalCluster
@@ -36,21 +35,21 @@ def contents(cluster: LocalCluster, queue: str) -> list[str]:
         return bodies(receive(sqs, sqs.get_queue_url(QueueName=queue)["QueueUrl"], WaitTimeSeconds=5))
 
 
-@each_release
-def test_backups_go_both_ways_until_the_upgrade_is_finished(former: releases.Release, tmp_path: Path) -> None:
+def test_backups_go_both_ways_until_the_upgrade_is_finished(tmp_path: Path) -> None:
+    """There is no way back to an older release than the last. test_upgrade.py restores the backups of each."""
+    former = RELEASES[-1]
     release = Release(former, tmp_path / "tree", tmp_path / "data")
     place = Place(tmp_path, "--data", release.data)
     with release.running("here") as cluster:
         send(cluster, "old")
         release.run("backup", "create", *place.options)
-    if former.cluster_version >= OLDEST_PEER:  # There is no way back to an older release.
-        with LocalCluster(release.data) as cluster:
-            assert cluster.admin.upgrade_state()["version"] == former.cluster_version
-            send(cluster, "new")
-            place.backup("create")
-        with release.running("here") as cluster:
-            release.run("restore", *place.options, "--queue", "orders", "--as", "by-the-release")
-            assert contents(cluster, "by-the-release") == ["new", "old"]
+    with LocalCluster(release.data) as cluster:
+        assert cluster.admin.upgrade_state()["version"] == former.cluster_version
+        send(cluster, "new")
+        place.backup("create")
+    with release.running("here") as cluster:
+        release.run("restore", *place.options, "--queue", "orders", "--as", "by-the-release")
+        assert contents(cluster, "by-the-release") == ["new", "old"]
     with LocalCluster(release.data) as cluster:
         wait_for(lambda: not cluster.admin.finish_upgrade()["shards_behind"], within_s=30, what="the upgrade")
         place.restore("--backup", 1, "--queue", "orders", "--as", "by-this-code")

@@ -1,4 +1,4 @@
-"""This code continues with the data of each release: queues, messages in flight, keys, the log, the local cluster."""
+"""This code continues with the data of each release: its cluster, queues, messages in flight, keys, log and backups."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
 from shadowq_tools.local_cluster.state import ClusterState, Member
 from tests import releases
+from tests.backups import Place
 from tests.drills.test_rolling_upgrade import MixedCommands
 from tests.integration.test_releases import needs_history
 from tests.releases import python_of, unpack
@@ -133,10 +134,11 @@ def sends(log: str) -> list[str]:
 
 
 @pytest.mark.parametrize("former", releases.with_commits(), ids=lambda one: one.version)
-def test_queues_messages_keys_and_the_log_survive_an_upgrade(
+def test_queues_messages_keys_the_log_and_backups_survive_an_upgrade(
     former: releases.Release, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     release = Release(former, tmp_path / "tree", tmp_path / "data")
+    place = Place(tmp_path, "--data", release.data) if former.cluster_version > 1 else None
     with release.running(*REGIONS) as old:
         endpoints = old.endpoints
         before = Before(client(endpoints["here"]))
@@ -144,6 +146,8 @@ def test_queues_messages_keys_and_the_log_survive_an_upgrade(
         every_queue = release.run("keys", "create", "operator", *full_access)
         one_queue = release.run("keys", "create", "billing", "--allow", "*:orders")
         logged = sends(release.run("log", "orders", "--json"))
+        if place:
+            release.run("backup", "create", *place.options)
         client(endpoints["here"]).change_message_visibility(
             QueueUrl=before.orders, ReceiptHandle=before.abandoned["ReceiptHandle"], VisibilityTimeout=SHORT_S
         )
@@ -185,6 +189,10 @@ def test_queues_messages_keys_and_the_log_survive_an_upgrade(
         assert main(["log", "orders", "--json", "--data", str(release.data)]) == 0
         assert logged[0] == before.in_flight["MessageId"]
         assert sends(capsys.readouterr().out)[: len(logged)] == logged
+        if place:
+            place.restore("--queue", "steps.fifo", "--as", "restored.fifo")
+            restored = receive(sqs, sqs.get_queue_url(QueueName="restored.fifo")["QueueUrl"], WaitTimeSeconds=5)
+            assert [message["Body"] for message in restored] == ["one", "two"]
 
 
 def test_an_older_release_and_this_one_refuse_each_other(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

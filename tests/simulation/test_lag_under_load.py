@@ -73,7 +73,7 @@ def test_a_minute_after_a_replica_was_down_another_region_can_fail(monkeypatch, 
     assert goodput(sends, 77, 80) > 0 < goodput(quiet, 77, 80)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_it_catches_up_while_every_region_floods_every_queue(monkeypatch):
     monkeypatch.setattr(retained_log, "COPY_BYTES_MAX", 1 << 20)
     plan = {"seed": 3, "log_retained_bytes": 1 << 28, "attributes": {"PromotionCpuPercent": "0"}}

@@ -77,7 +77,7 @@ def test_an_owner_is_not_taken_for_slow_because_huge_sends_fill_its_links(link):
     assert goodput(sends, 5, 25) > 0.9 * link / 1_000_000
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_queues_that_fill_a_link_each_do_not_move_to_where_they_would_share_one(monkeypatch):
     for name, seconds in ("WARM_S", 55), ("PEAK_S", 62):
         monkeypatch.setattr(tenants, name, seconds)
