@@ -17,6 +17,13 @@ CLAIM_MUTATIONS = (
         "if command not in self.internal:",
         "swarm",
     ),
+    Mutation(
+        "claims: one node that misses an owner is enough",
+        f"{MANAGER}/link_health/failure_detector.py",
+        "return at_present and at_present + lately",
+        "return at_present and len(self._links.nodes)",
+        test="test_outages.py::test_a_little_loss_on_all_links_seldom_moves_an_owner",
+    ),
     _mutation(
         "a reserved epoch is used again after a restart",
         f"{MANAGER}/consensus/takeover.py",
