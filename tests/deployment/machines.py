@@ -62,8 +62,9 @@ class Machines:
         inner = self.first_process(instance)
         if inner is None:
             return None
-        enter = ["nsenter", f"--target={inner}", "--mount", "--pid", "--net", "--root", "--wd", "bash", "-c", command]
-        return subprocess.Popen(enter, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+        enter = ["nsenter", f"--target={inner}", "--mount", "--pid", "--net", "--root", "--wd"]
+        shell = ["env", "--unset=PYTHONPATH", "bash", "-c", command]  # The path leads to moto, and to this checkout.
+        return subprocess.Popen([*enter, *shell], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
     def first_process(self, instance: str) -> int | None:
         """Process 1 of a machine, as this machine counts, once its systemd works."""

@@ -61,7 +61,7 @@ class Deployment:
             env=dict(self._environment),
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
-            text=True,
+            errors="replace",  # openssl prints the frames of HTTP/2.
             check=False,
         )
         assert bool(done.returncode) == fails, f"{' '.join(command)}\n{done.stdout[-6000:]}"
