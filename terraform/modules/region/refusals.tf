@@ -55,6 +55,10 @@ resource "terraform_data" "refusals" {
       error_message = "link_tls_mode: a new machine could not reach those that run in ${local.region}. To turn TLS on, run `upgrade` with link_tls_mode = \"allow\", then \"prefer\", then \"require\". To turn it off, take these steps backwards. A cluster without TLS stays so with link-tls in decline."
     }
     precondition {
+      condition     = !local.is_small || length(local.not_for_small) == 0
+      error_message = "small: cannot be combined with ${join(", ", local.not_for_small)}. See examples/three-regions."
+    }
+    precondition {
       condition     = var.backups == null || !contains(var.cluster.decline, "backups")
       error_message = "decline: it has backups, but you give the input backups. Remove one of them."
     }

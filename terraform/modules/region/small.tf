@@ -23,15 +23,12 @@ locals {
   ]
 }
 
+# Its condition may not depend on the cluster: see refusals.tf.
 data "aws_ec2_instance_type" "host" {
   count         = local.is_small ? 1 : 0
   instance_type = var.small.instance_type
 
   lifecycle {
-    precondition {
-      condition     = length(local.not_for_small) == 0
-      error_message = "small: cannot be combined with ${join(", ", local.not_for_small)}. See examples/three-regions."
-    }
     postcondition {
       condition     = self.memory_size >= 2048 && self.hypervisor != "xen"
       error_message = "instance_type: ${self.instance_type} does not fit. Choose a Nitro type with 2 GiB or more, such as t4g.medium or t3.medium."
