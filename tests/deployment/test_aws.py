@@ -2,7 +2,7 @@
 
 Terraform is the real one, with AWS's provider. aws_server.py plays AWS, and runs the machines that Terraform asks
 for: their boot scripts, systemd units, certificates and secrets are those of a real deployment. What only AWS can
-confirm is in terraform/README.md. Needs root, xfsprogs and the provider, and takes up to half an hour.
+confirm is in terraform/README.md. A test needs root, xfsprogs and the provider, and takes up to 40 minutes.
 """
 
 from __future__ import annotations
@@ -167,7 +167,9 @@ class Deployment:
 
     def back_up(self, machine: str) -> None:
         """By the unit that the timer starts, into the bucket that Terraform has made."""
-        assert self.on_machine(self.instances()[machine]["id"], "systemctl start shadowq-backup") == ""
+        instance, has_timer = self.instances()[machine]["id"], "systemctl is-active shadowq-backup.timer"
+        wait_for(lambda: self.on_machine(instance, has_timer) == "active\n", START_S, "the end of the boot script")
+        assert self.on_machine(instance, "systemctl start shadowq-backup") == ""
         (bucket,) = self.values("aws_s3_bucket")
         assert self.aws(f"s3api list-objects-v2 --bucket={bucket['bucket']} --prefix=shadowq/backups/")["Contents"]
 
