@@ -15,25 +15,17 @@ if TYPE_CHECKING:
     from shadowq_tools.local_cluster.cluster import LocalCluster
 
 POLL_S = 0.05
-PAUSE_PER_QUESTION = 5
-"""A pause is at most so many times as long as the question before it."""
 CACHES_S = 60.0
 
 
 def wait_for[T](
     holds: Callable[[], T], within_s: float, what: str = "what was waited for", *, poll_s: float = POLL_S
 ) -> T:
-    """Asks other processes until the answer is true, and returns it; in vain, it fails the test.
-
-    A costly question, such as a command, would take a core from what it waits for. So its pauses grow with the wait.
-    """
-    began_s = asked_s = time.monotonic()
+    """Asks other processes until the answer is true, and returns it; in vain, it fails the test."""
+    deadline_s = time.monotonic() + within_s
     while not (found := holds()):
-        now_s = time.monotonic()
-        waited_s = now_s - began_s
-        assert waited_s < within_s, f"not within {within_s:.0f} s: {what}"
-        time.sleep(max(poll_s, min(PAUSE_PER_QUESTION * (now_s - asked_s), waited_s / 4, within_s - waited_s)))
-        asked_s = time.monotonic()
+        assert time.monotonic() < deadline_s, f"not within {within_s:.0f} s: {what}"
+        time.sleep(poll_s)
     return found
 
 

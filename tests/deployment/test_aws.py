@@ -19,12 +19,14 @@ import sys
 import zipfile
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from shadowq.version import VERSION
+from tests import waiting
 from tests.deployment.aws_calls import GET, allowed, needs
 from tests.deployment.conftest import NEXT_VERSION, ROOT, make_certificate, pip, wheel_name
 from tests.deployment.debian import PYTHON
@@ -35,7 +37,6 @@ from tests.integration.conformance.clients.conftest import Clients
 from tests.integration.conformance.clients.test_terraform import plugins
 from tests.issuer import ROLE_ARN, LocalIssuer
 from tests.postgres_server import ABSENT, PASSWORD, PostgresServer, programs
-from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(6000)]
 
@@ -44,6 +45,8 @@ CONSTRAINTS = ROOT / "shadowq" / "constraints.txt"
 REGIONS = ("us-east-1", "us-east-2", "us-west-2")
 LIKE_THE_BALANCER = "--no-verify-ssl"
 """Tests call managers directly, in place of the load balancer, which takes any certificate."""
+wait_for = partial(waiting.wait_for, poll_s=4)
+"""Each question starts AWS's command line, which takes a second of CPU time from the machines."""
 
 
 class Deployment:

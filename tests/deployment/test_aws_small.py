@@ -18,8 +18,7 @@ from tests.deployment import test_aws
 from tests.deployment.conftest import NEXT_VERSION, ROOT
 from tests.deployment.desk import COMMITS
 from tests.deployment.load import parse_key, under_load
-from tests.deployment.test_aws import START_S, Deployment, boot_script, options_for
-from tests.waiting import wait_for
+from tests.deployment.test_aws import START_S, Deployment, boot_script, options_for, wait_for
 
 pytestmark, deployment = test_aws.pytestmark, test_aws.deployment
 small = pytest.mark.parametrize("deployment", ["small"], indirect=True)
