@@ -27,7 +27,7 @@ import pytest
 
 from shadowq.version import VERSION
 from tests import waiting
-from tests.deployment.aws_calls import GET, allowed, needs
+from tests.deployment.aws_calls import GET, PUT, allowed, needs
 from tests.deployment.conftest import NEXT_VERSION, ROOT, make_certificate, pip, wheel_name
 from tests.deployment.debian import PYTHON
 from tests.deployment.desk import COMMITS
@@ -108,8 +108,11 @@ class Deployment:
         chosen = [one for one in resources if (one["mode"], one["type"]) == ("managed", kind)]
         return [instance["attributes"] for one in chosen for instance in one["instances"]]
 
-    def check_roles(self) -> None:
-        """Each machine's role allows all that its boot script does, and no secret that only others need."""
+    def check_roles(self, *, new_secrets: tuple[str, ...] = ("",)) -> None:
+        """Each machine's role allows all that its boot script does, and no secret that only others need.
+
+        After the first day, a script may write only the secrets that are new.
+        """
         keys = {key["arn"].split(":")[3]: key["arn"] for key in self.values("aws_kms_key")}
         roles = {profile["name"]: profile["role"] for profile in self.values("aws_iam_instance_profile")}
         wanted, statements = {role: [] for role in roles.values()}, {role: [] for role in roles.values()}
@@ -120,7 +123,8 @@ class Deployment:
         reads = [need for own in wanted.values() for need in own if need.action == GET]
         for role, own in wanted.items():
             assert own
-            assert not [need for need in own if not allowed(statements[role], need)], role
+            old = [need for need in own if need.action == PUT and not any(one in need.resource for one in new_secrets)]
+            assert [need for need in own if not allowed(statements[role], need)] == old, role
             assert not [need for need in reads if need not in own and allowed(statements[role], need)], role
 
     def end_first_day(self) -> None:
@@ -496,7 +500,7 @@ def test_declined_protections_are_turned_on_after_the_first_day(deployment: Depl
             assert "To turn TLS on, run `upgrade`" in deployment.refused(*options)
         deployment.override("cluster", link_tls_mode=mode)
         assert "machines to replace: 2 of 3" in deployment.run(sys.executable, "../../upgrade", *options)
-    deployment.check_roles()
+    deployment.check_roles(new_secrets=("/link-authority-", "/node-key-", "/backup-key-"))
     encrypted = r"node-1.*only this key is loaded"
     wait_for(lambda: re.search(encrypted, deployment.on_manager("encryption")), START_S, "an encrypted store")
     deployment.back_up(manager)
