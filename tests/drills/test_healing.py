@@ -49,7 +49,7 @@ def test_a_replica_set_is_repaired_grows_and_shrinks_under_load(cluster: LocalCl
         for name in queues
     ]
     recorder = Recorder(tmp_path / "history.jsonl")
-    workload = Workload(WorkloadConfig(cluster.endpoints, queues, send_pause_s=0.1), recorder)
+    workload = Workload(WorkloadConfig(cluster.endpoints, queues, send_pause_s=0.02), recorder)
 
     def is_replaced(node: str) -> bool:
         return all(len(members(cluster, name)) == 3 and node not in members(cluster, name) for name in queues)
