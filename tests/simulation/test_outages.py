@@ -44,7 +44,7 @@ def test_many_queues_are_taken_over_as_quickly(outage: str, queues: int) -> None
 def test_a_little_loss_on_all_links_seldom_moves_an_owner(minutes: int, takeovers_max: int) -> None:
     """Here each loss costs a retransmission timeout, so two links stall together about once in six minutes.
 
-    At that rate, one run in a thousand exceeds a bound. ``benchmarks.failover --price`` counts takeovers over real TCP.
+    ``python -m benchmarks.failover --price`` counts takeovers over real TCP.
     """
     run = Script(fault("light_loss", 60 * minutes), think_us=SECOND, seed=2)
     assert len(run.history.lapses) > 100 * minutes
